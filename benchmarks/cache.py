@@ -30,7 +30,7 @@ _COUNTS = ("lookups", "hits", "waited", "executed", "failed", "lost")
 _SHELL = f'exec 9>>"$0"; flock -n 9 || echo overlaps >&9; echo starts >&9; sleep {_WORK_S}; echo $$ >"$WARRENER_OUTPUT"'
 _WORK = (
     {"call": {"function": "bench.alone", "args": {"file": "{{ params.file }}", "seconds": _WORK_S}}},
-    {"job": {"argv": ["sh", "-c", _SHELL, "{{ params.file }}"]}},
+    {"argv": ["sh", "-c", _SHELL, "{{ params.file }}"]},
 )
 
 

@@ -24,7 +24,7 @@ async def steady(installation: BenchmarkInstallation, tasks: int, seconds: float
     with TemporaryDirectory(prefix="warrener-starts-") as directory:
         starts = StartDelayLog(Path(directory) / "starts")
         argv = ["sh", "-c", 'echo "$1" "$(date +%s%N)" >>"$0"; exec sleep 1', str(starts.path), "{{ params.ns }}"]
-        workflow = {"workflow": "steady", "params": {"ns": "0"}, "tasks": {"job": {"job": {"argv": argv}}}}
+        workflow = {"workflow": "steady", "params": {"ns": "0"}, "tasks": {"job": {"argv": argv}}}
         await installation.run(workflow, "steady-first")
         starts.read_new_delays_s()
         begun, submissions = time.perf_counter(), []

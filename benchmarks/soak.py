@@ -40,7 +40,7 @@ _SETTINGS = {
     "PYTHONPATH": os.pathsep.join(filter(None, (_ROOT, os.environ.get("PYTHONPATH")))),
 }
 _CALL = {"workflow": "soak-call", "tasks": {"t": {"call": {"function": "bench.noop", "args": {}}}}}
-_JOB = {"workflow": "soak-job", "tasks": {"t": {"job": {"argv": ["true"]}}}}
+_JOB = {"workflow": "soak-job", "tasks": {"t": {"argv": ["true"]}}}
 
 
 @dataclass(frozen=True, slots=True)

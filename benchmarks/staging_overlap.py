@@ -63,7 +63,7 @@ async def _measure(installation: BenchmarkInstallation, url: str, number: int) -
 def _make_workflow(url: str, job_s: float) -> dict[str, Any]:
     tasks = {
         "bring": {"stage": [{"from": f"{url}/in", "to": "data"}]},
-        "compute": {"needs": ["bring"], "job": {"argv": ["sleep", f"{job_s:.3f}"]}},
+        "compute": {"needs": ["bring"], "argv": ["sleep", f"{job_s:.3f}"]},
         "deliver": {"needs": ["compute"], "stage": [{"from": "data", "to": f"{url}/out"}]},
     }
     return {"workflow": "overlap", "tasks": tasks}

@@ -19,7 +19,7 @@ class Price:
     volume: int
 
 
-@task(wait_for=File("incoming/{day}.csv", every="2s", timeout="6h"))
+@task(awaits=File("incoming/{day}.csv", every="2s", timeout="6h"))
 def extract(day: date) -> list[Price]:
     with Path(f"incoming/{day}.csv").open(newline="") as file:
         return [Price(row["symbol"], float(row["close"]), int(row["volume"])) for row in csv.DictReader(file)]
@@ -53,11 +53,11 @@ def write_report(day: date, lines: list[str]) -> None:
     Path(f"reports/{day}.txt").write_text("".join(f"{line}\n" for line in lines))
 
 
-@workflow(schedule="0 18 * * MON-FRI", timezone="America/New_York", logical_date="day")
+@workflow(schedule="0 18 * * MON-FRI", zone="America/New_York", logical_date="day")
 def load_prices(day: date) -> None:
     load(day, extract(day))
 
 
-@workflow(on_dataset="prices/{day}", publish="reports/")
+@workflow(on="prices/{day}", publish="reports/")
 def report_prices(day: date) -> None:
     write_report(day, compare(day))

@@ -8,12 +8,12 @@ params:
 
 defaults:
   timeout: 5m
-  retry: {count: 2, delay: 5s}
+  retries: {count: 2, delay: 5s}
 
 tasks:
   # The table comes with a Python package. A gateway would stage it from an upload, or from an https: or sftp: URL.
   dataset:
-    env: {pip: [vega-datasets==0.9.0], target: local}
+    environment: {pip: [vega-datasets==0.9.0], target: local}
 
   stage-in:
     stage:

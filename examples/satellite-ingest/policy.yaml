@@ -1,3 +1,3 @@
 classes:
   near-real-time: {priority: 8, deadline: 2h}
-  reprocessing: {priority: 2, retry: 3}
+  reprocessing: {priority: 2, retries: 3}

@@ -85,7 +85,7 @@ class DataCampaign:
         undo.push_async_callback(self._remove_source)
 
         async def deploy(workflow: str, makes: str, key: str, **top: Any) -> None:
-            task = {"job": {"argv": ["sh", "-c", '[ "${0%-*}" != bad ]', key]}, "produces": [f"{makes}/{key}"]}
+            task = {"argv": ["sh", "-c", '[ "${0%-*}" != bad ]', key], "produces": [f"{makes}/{key}"]}
             await client.deploy({"workflow": workflow, "tasks": {"work": task}, **top}, project=name)
             undo.push_async_callback(client.undeploy, workflow, project=name)
 

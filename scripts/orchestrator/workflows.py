@@ -92,8 +92,8 @@ def classes(history: str) -> WorkflowDict:
     """Return a workflow with jobs of three classes that use placement rules: `requires`, slots and `together`."""
     short = _make_job(history, _RESULT)
     tasks = {
-        "urgent": {"class": "urgent", "start_timeout": "1h", "requires": "slots >= 1", **short},
-        "batch": {"class": "batch", "slots": 2, "spread": {"by": "worker", "max": 1}, **short},
+        "urgent": {"task_class": "urgent", "start_timeout": "1h", "requires": "slots >= 1", **short},
+        "batch": {"task_class": "batch", "slots": 2, "spread": {"by": "worker", "max": 1}, **short},
         "last": {"needs": ["urgent", "batch"], "together": {"with": "urgent"}, **_make_last_job(history)},
     }
     return _make_workflow("classes", tasks) | {"concurrency": {"key": "{{ run.owner }}-{{ params.n % 8 }}", "max": 2}}
@@ -199,7 +199,7 @@ def calls(history: str) -> WorkflowDict:
 def timed(history: str) -> WorkflowDict:
     """Return a workflow with a job that fails once, and is retried after a delay and within a deadline."""
     job = _make_job(history, '[ "$WARRENER_ATTEMPT" -gt 1 ] || exit 3; ' + _RESULT)
-    again = {**job, "retry": {"count": 3, "delay": "2s"}, "start_timeout": "10m", "deadline": "10m"}
+    again = {**job, "retries": {"count": 3, "delay": "2s"}, "start_timeout": "10m", "deadline": "10m"}
     return _make_workflow("timed", {"again": again})
 
 
@@ -221,7 +221,7 @@ def many(tasks: int, gate: str) -> WorkflowDict:
     some: WorkflowDict = {f"t{n}": _make_plain_call(n) for n in range(tasks)}
     if gate:
         shell = f"until [ -e {shlex.quote(gate)} ]; do sleep 0.1; done; echo $WARRENER_ATTEMPT >$WARRENER_OUTPUT"
-        some = {"gate": {"job": {"shell": shell}}} | {name: {**call, "needs": ["gate"]} for name, call in some.items()}
+        some = {"gate": {"shell": shell}} | {name: {**call, "needs": ["gate"]} for name, call in some.items()}
     return _make_workflow("many", some)
 
 
@@ -247,7 +247,7 @@ def _make_workflow(name: str, tasks: WorkflowDict) -> WorkflowDict:
 
 def _environment_and_file() -> WorkflowDict:
     source = "file:{{ tasks.python.output.path }}/pyvenv.cfg"
-    return {"python": {"env": {"pip": []}}, "file": {"stage": [{"from": source, "to": "data/file"}]}}
+    return {"python": {"environment": {"pip": []}}, "file": {"stage": [{"from": source, "to": "data/file"}]}}
 
 
 def _two_jobs(history: str, before: str = "", **job_fields: Any) -> dict[str, Any]:
@@ -264,7 +264,7 @@ def _make_last_job(history: str, before: str = "", **job_fields: Any) -> dict[st
 
 def _make_job(history: str, script: str, env: dict[str, str] | None = None, **job_fields: Any) -> dict[str, Any]:
     known = {"HISTORY": history, "LONG": "{{ params.seconds }}", "CODE": "{{ params.code }}"}
-    return {"job": {**job_fields, "shell": SHELL_PREAMBLE + script, "env": known | (env or {})}}
+    return {**job_fields, "shell": SHELL_PREAMBLE + script, "env": known | (env or {})}
 
 
 def _make_plain_call(n: int) -> dict[str, Any]:

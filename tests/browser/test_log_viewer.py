@@ -151,7 +151,7 @@ async def test_new_attempt_is_shown_or_offered(
     page: Page, ui_server: UiServer, tmp_path: Path, *, is_following: bool
 ) -> None:
     shell = f"test -e {tmp_path}/go && echo second && exit; echo first; {wait_for(tmp_path / 'go')}; exit 1"
-    await start_task(ui_server, shell, retry={"count": 1, "delay": "0s"})
+    await start_task(ui_server, shell, retries={"count": 1, "delay": "0s"})
     await page.goto("custom")
     await expect(page.locator(".log-line")).to_have_text(["first"])
     await page.get_by_label("Follow").set_checked(is_following)
@@ -164,7 +164,7 @@ async def test_new_attempt_is_shown_or_offered(
 
 
 async def test_task_page_keeps_the_end_of_the_log_and_matches_in_the_window(page: Page, ui_server: UiServer) -> None:
-    task = {"shell": "seq 200; echo 'bad amount'; exit 1", "retry": {"count": 1, "delay": "0s"}}
+    task = {"shell": "seq 200; echo 'bad amount'; exit 1", "retries": {"count": 1, "delay": "0s"}}
     run = await ui_server.client.submit({"workflow": "w", "tasks": {"a": task}})
     await wait_for_run(ui_server.client, run.id, "failed")
     await page.set_viewport_size({"width": 1366, "height": 800})

@@ -19,7 +19,7 @@ from warrener import AsyncClient
 from warrener.core.errors import NotificationWarning
 
 pytestmark = [pytest.mark.slow]
-BAD = 'workflow: bad\ntasks:\n  boom:\n    job: {argv: [sh, -c, "echo dead >&2; exit 3"]}\n'
+BAD = 'workflow: bad\ntasks:\n  boom:\n    argv: [sh, -c, "echo dead >&2; exit 3"]\n'
 
 
 @dataclass
@@ -151,7 +151,7 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
     testbed: AlertsTestbed, server: MailServer
 ) -> None:
     def flow(name: str, on: str, command: str, **more: str) -> dict[str, object]:
-        return {"workflow": name, "notify": {"on": [on]}, "tasks": {"t": {"job": {"shell": command}, **more}}}
+        return {"workflow": name, "notify": {"on": [on]}, "tasks": {"t": {"shell": command, **more}}}
 
     def read_emails(owner: str) -> str:
         return "".join(mail.get_body("plain").get_content() for mail in server.mails if mail["To"].startswith(owner))

@@ -72,14 +72,14 @@ def offline(tmp_path: Path) -> MistakeTerminal:
 # ── workflows ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 WRONG_FILES = {
-    "unknown-field": ("tasks:\n  a:\n    jobb: {argv: [x]}\n", "unknown-field.yaml:4: tasks.a.jobb", "mean 'job'"),
-    "cycle": ("tasks:\n  a: {needs: [b], job: {argv: [x]}}\n  b: {needs: [a], job: {argv: [x]}}\n", "a → b → a"),
-    "missing": ("tasks:\n  plot: {needs: [plott], job: {argv: [x]}}\n", "missing.yaml:3", "there is no task 'plott'"),
-    "types": ("tasks:\n  a: {priority: high, job: {argv: x}}\n", "a whole number, got the text", "write [x]"),
-    "twice": ("tasks:\n  a: {job: {argv: [x]}}\n  a: {job: {argv: [y]}}\n", "twice.yaml:4", "first on line 3"),
-    "template": ("tasks:\n  a: {job: {argv: ['{{ parms.x }}']}}\n", "template.yaml:3", "unknown name 'parms'"),
-    "later": ("schedule: daily\ntasks:\n  a: {when: x, job: {argv: [x], image: y}}\n", "later.yaml:2: schedule",
-              "tasks.a.when", "tasks.a.job.image", "write container"),
+    "unknown-field": ("tasks:\n  a:\n    shel: x\n", "unknown-field.yaml:4: tasks.a.shel", "mean 'shell'"),
+    "cycle": ("tasks:\n  a: {needs: [b], argv: [x]}\n  b: {needs: [a], argv: [x]}\n", "a → b → a"),
+    "missing": ("tasks:\n  plot: {needs: [plott], argv: [x]}\n", "missing.yaml:3", "there is no task 'plott'"),
+    "types": ("tasks:\n  a: {priority: high, argv: x}\n", "a whole number, got the text", "write [x]"),
+    "twice": ("tasks:\n  a: {argv: [x]}\n  a: {argv: [y]}\n", "twice.yaml:4", "first on line 3"),
+    "template": ("tasks:\n  a: {argv: ['{{ parms.x }}']}\n", "template.yaml:3", "unknown name 'parms'"),
+    "later": ("schedule: daily\ntasks:\n  a: {when: x, argv: [x], image: y}\n", "later.yaml:2: schedule",
+              "tasks.a.when", "tasks.a.image", "write container"),
     "no-yaml": ("a: [1,\nb: {", "no-yaml.yaml:"),
 }  # fmt: skip
 
@@ -100,7 +100,7 @@ def test_empty_binary_or_missing_workflow_file_is_reported(offline: MistakeTermi
 
 
 def test_invalid_parameters_are_reported(terminal: MistakeTerminal) -> None:
-    text = "workflow: p\nparams: {n: {type: integer}}\ntasks: {a: {job: {argv: [echo, '{{ params.n }}']}}}\n"
+    text = "workflow: p\nparams: {n: {type: integer}}\ntasks: {a: {argv: [echo, '{{ params.n }}']}}\n"
     file = terminal.write_file("p.yaml", text)
     assert "params.n: this parameter is required" in terminal.run_expecting_error("submit", file)
     assert "expected a whole number" in terminal.run_expecting_error("submit", file, "-p", "n=many")
@@ -114,7 +114,7 @@ def test_invalid_parameters_are_reported(terminal: MistakeTerminal) -> None:
 def test_unknown_run_task_or_attempt_is_reported(terminal: MistakeTerminal) -> None:
     assert "there is no run" in terminal.run_expecting_error("status", "zzzzzzzzzzzzzzzz")
     assert "there is no run z" in terminal.run_expecting_error("cancel", "z")
-    run = terminal.run("submit", terminal.write_file("ok.yaml", "workflow: ok\ntasks: {a: {job: {argv: ['true']}}}\n"))
+    run = terminal.run("submit", terminal.write_file("ok.yaml", "workflow: ok\ntasks: {a: {argv: ['true']}}\n"))
     assert run.returncode == 0, run.stderr
     name = run.stdout.strip()
     assert "has no task 'b'" in terminal.run_expecting_error("status", f"{name}/b")
@@ -126,17 +126,17 @@ def test_unknown_run_task_or_attempt_is_reported(terminal: MistakeTerminal) -> N
 
 def test_failing_jobs_report_reason_and_do_not_affect_others(terminal: MistakeTerminal) -> None:
     output = terminal.run_tasks(r"""
-  nocommand: {job: {argv: [no-such-command]}}
-  exits: {job: {shell: "for i in $(seq 40); do echo line $i >&2; done; exit 7"}}
-  ugly: {job: {shell: "printf '\\377\\033[31mred\\033[0m' >&2; exit 1"}}
-  floods: {timeout: 1s, job: {argv: ['yes']}}
-  stubborn: {timeout: 1s, job: {shell: "trap '' TERM; while :; do sleep 0.1; done"}}
-  forks: {job: {shell: "setsid sleep 3333 & exit 0"}}
-  reads: {job: {argv: [cat]}}
-  badoutput: {job: {shell: "echo '{' > $WARRENER_OUTPUT"}}
-  largeoutput: {job: {shell: "head -c 200000 /dev/zero > $WARRENER_OUTPUT"}}
-  output: {job: {shell: "echo '{\"x\": 1}' > $WARRENER_OUTPUT"}}
-  uses: {job: {argv: [echo, "{{ tasks.output.output.y }}"]}}
+  nocommand: {argv: [no-such-command]}
+  exits: {shell: "for i in $(seq 40); do echo line $i >&2; done; exit 7"}
+  ugly: {shell: "printf '\\377\\033[31mred\\033[0m' >&2; exit 1"}
+  floods: {timeout: 1s, argv: ['yes']}
+  stubborn: {timeout: 1s, shell: "trap '' TERM; while :; do sleep 0.1; done"}
+  forks: {shell: "setsid sleep 3333 & exit 0"}
+  reads: {argv: [cat]}
+  badoutput: {shell: "echo '{' > $WARRENER_OUTPUT"}
+  largeoutput: {shell: "head -c 200000 /dev/zero > $WARRENER_OUTPUT"}
+  output: {shell: "echo '{\"x\": 1}' > $WARRENER_OUTPUT"}
+  uses: {argv: [echo, "{{ tasks.output.output.y }}"]}
 """)
     assert "no-such-command cannot be started: there is no such file" in output
     assert "exit code 7 · line" in output
@@ -169,8 +169,8 @@ def test_failing_staging_environment_and_call_tasks_report_reason(terminal: Mist
   corrupt: {{stage: [{{from: "file:there.txt", to: c, sha256: {"ab" * 32}}}]}}
   outside: {{stage: [{{from: "file:/etc/hostname", to: d}}]}}
   private: {{stage: [{{from: "http://169.254.169.254/latest", to: e}}]}}
-  nopython: {{env: {{pip: {{python: "3.19"}}}}}}
-  badlock: {{env: {{pip: {{text: "numpy==1.0 --hash=sha256:000"}}}}}}
+  nopython: {{environment: {{pip: {{python: "3.19"}}}}}}
+  badlock: {{environment: {{pip: {{text: "numpy==1.0 --hash=sha256:000"}}}}}}
   arguments: {{call: {{function: numbers.double, args: {{y: 1}}}}}}
   function: {{call: {{function: numbers.triple, args: {{x: 1}}}}}}
 """)

@@ -26,7 +26,7 @@ params:
   who: {type: string, default: world}
 tasks:
   greet:
-    job: {argv: [echo, "hello {{ params.who }}"]}
+    argv: [echo, "hello {{ params.who }}"]
   double:
     needs: [greet]
     call: {function: numbers.double, args: {x: 21}}
@@ -35,30 +35,30 @@ BAD = """\
 workflow: bad
 tasks:
   boom:
-    job: {argv: [sh, -c, "printf '\\\\033[31mred\\\\033[0m\\\\n'; echo dead >&2; exit 3"]}
+    argv: [sh, -c, "printf '\\\\033[31mred\\\\033[0m\\\\n'; echo dead >&2; exit 3"]
   later:
     needs: [boom]
-    job: {argv: [echo, never]}
+    argv: [echo, never]
 """
 INVOCATIONS = """\
 workflow: ways
 tasks:
   way: {switch: {on: "'left'", cases: {left: left}, default: right}}
-  left: {needs: [{task: way, case: left}], job: {argv: ["false"]}}
-  right: {needs: [{task: way, case: right}], job: {argv: ["true"]}}
-  undo: {needs: [{task: left, on: failed}], handles_failure: true, job: {argv: ["true"]}}
+  left: {needs: [{task: way, case: left}], argv: ["false"]}
+  right: {needs: [{task: way, case: right}], argv: ["true"]}
+  undo: {needs: [{task: left, on: failed}], handles_failure: true, argv: ["true"]}
 """
 LONG = """\
 workflow: long
 tasks:
   talk:
-    job: {shell: "echo first; seq 1 500000; echo THE-REASON >&2; exit 3"}
+    shell: "echo first; seq 1 500000; echo THE-REASON >&2; exit 3"
 """
 SLOW = """\
 workflow: slow
 tasks:
   nap:
-    job: {argv: [sh, -c, "echo begun; exec sleep 900"]}
+    argv: [sh, -c, "echo begun; exec sleep 900"]
 """
 NOBODY = """\
 workflow: nobody
@@ -182,7 +182,7 @@ def test_imported_dag_resumes_from_rescue_file(terminal: Terminal) -> None:
 
 
 def test_failed_run_writes_rescue_file_from_which_new_run_resumes(terminal: Terminal) -> None:
-    tasks = "  once: {job: {argv: [sh, -c, 'echo x >> counted']}}\n  then: {needs: [once], job: {argv: [cat, late]}}\n"
+    tasks = "  once: {argv: [sh, -c, 'echo x >> counted']}\n  then: {needs: [once], argv: [cat, late]}\n"
     (terminal.directory / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks}")
     failed = terminal.run("submit", "half.yaml", "--watch", "--rescue-to", "half.rescue")
     assert failed.returncode == 1, failed.stderr
@@ -404,9 +404,9 @@ def test_submit_leaves_the_state_of_a_stopped_server_alone(offline: Terminal) ->
         (("submit", "hello.yaml", "--params", "nope.yaml"), "No such file"),
         (
             ("submit", "wrong.yaml"),
-            "2 problems\n  wrong.yaml:4: tasks.a.job: the command is missing; write argv: [PROGRAM",
+            "2 problems\n  wrong.yaml:3: tasks.a: a task must have exactly one of shell",
         ),
-        (("validate", "wrong.yaml"), "wrong.yaml:4"),
+        (("validate", "wrong.yaml"), "wrong.yaml:3"),
         (("validate",), "specify a workflow FILE, or --schema"),
         (("workflows", "import", "hello.yaml"), "warrener: hello.yaml: invalid JSON: line 1, column 1"),
         (("workflows", "import", "nope.json"), "nope.json: cannot be read: No such file or directory"),
@@ -446,7 +446,7 @@ def test_submit_leaves_the_state_of_a_stopped_server_alone(offline: Terminal) ->
     ],
 )
 def test_invalid_input_exits_with_2_without_traceback(offline: Terminal, args: tuple[str, ...], message: str) -> None:
-    (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
+    (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a: {arg: [x]}\n")
     done = offline.run(*args)
     assert done.returncode == 2
     assert message in done.stderr
@@ -459,10 +459,10 @@ def test_validate_works_without_gateway(offline: Terminal) -> None:
 
 
 def test_validate_reports_problems_as_json(offline: Terminal) -> None:
-    (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a:\n    job: {arg: [x]}\n")
+    (offline.directory / "wrong.yaml").write_text("workflow: wrong\ntasks:\n  a: {arg: [x]}\n")
     done = offline.run("validate", "wrong.yaml", "--json")
     assert done.returncode == 2
-    assert all(problem.startswith("wrong.yaml:4") for problem in json.loads(done.stdout)["problems"])
+    assert all(problem.startswith("wrong.yaml:3") for problem in json.loads(done.stdout)["problems"])
     assert json.loads(offline.run("validate", "hello.yaml", "--json").stdout)["tasks"] == ["greet", "double"]
 
 

@@ -157,7 +157,7 @@ def test_cleanup_removes_only_unused_images_that_warrener_pulled(engine, make_us
         return f"{registry.address}/clean-{name}@{digest}"
 
     def use(project: User, *names: str) -> None:
-        project.run_workflow(tasks={f"t{n}": {"env": {"container": name}} for n, name in enumerate(names)})
+        project.run_workflow(tasks={f"t{n}": {"environment": {"container": name}} for n, name in enumerate(names)})
 
     def clean(project: User) -> set[str]:
         project.warrener("admin", "clean", "--older-than", "0s", "--yes")

@@ -19,16 +19,16 @@ params: {items: [1, 2, 3, 4, 5]}
 tasks:
   each:
     for_each: {over: "{{ params.items }}", as: item, max_parallel: 2, tolerate: 1}
-    job: {argv: [sh, -c, 'test "$1" != 3', x, "{{ item }}"]}
+    argv: [sh, -c, 'test "$1" != 3', x, "{{ item }}"]
   choose:
     needs: [each]
     switch: {on: "params.items | length", cases: {5: many, 0: none}, default: other}
-  many: {needs: [{task: choose, case: many}], job: {argv: ["true"]}}
-  none: {needs: [{task: choose, case: none}], job: {argv: ["true"]}}
-  after: {needs: [many, none], join: none_failed, job: {argv: ["true"]}}
-  breaks: {job: {argv: ["false"]}}
-  handler: {needs: [{task: breaks, on: failed}], handles_failure: true, job: {argv: ["true"]}}
-  maybe: {when: "params.items | length > 9", job: {argv: ["true"]}}
+  many: {needs: [{task: choose, case: many}], argv: ["true"]}
+  none: {needs: [{task: choose, case: none}], argv: ["true"]}
+  after: {needs: [many, none], join: none_failed, argv: ["true"]}
+  breaks: {argv: ["false"]}
+  handler: {needs: [{task: breaks, on: failed}], handles_failure: true, argv: ["true"]}
+  maybe: {when: "params.items | length > 9", argv: ["true"]}
 """
 
 
@@ -65,9 +65,9 @@ def test_run_follows_branches_maps_and_failure_handlers(terminal: Terminal, clie
 
 def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -> None:
     wf = WorkflowBuilder("steered")
-    first = wf.task("first", job={"shell": "until test -e go; do sleep 0.1; done; echo 1 >> ran"})
-    second = wf.task("second", needs=[first], job={"shell": "test -e fixed"})
-    wf.task("third", needs=[second], job={"argv": ["true"]})
+    first = wf.task("first", shell="until test -e go; do sleep 0.1; done; echo 1 >> ran")
+    second = wf.task("second", needs=[first], shell="test -e fixed")
+    wf.task("third", needs=[second], argv=["true"])
     run = client.submit(wf)
     assert "is paused" in terminal.check_output("runs", "pause", run.id, "--reason", "lunch")
     directory = terminal.directory / "state/site/runs" / run.id
@@ -97,15 +97,15 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
 
 def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, client: Client) -> None:
     wf = WorkflowBuilder("changing", params={"year": 2012})
-    first = wf.task("first", job={"shell": "until test -e go; do sleep 0.1; done"})
-    wf.task("second", needs=[first], job={"shell": "echo $YEAR > year", "env": {"YEAR": wf.params["year"]}})
+    first = wf.task("first", shell="until test -e go; do sleep 0.1; done")
+    wf.task("second", needs=[first], shell="echo $YEAR > year", env={"YEAR": wf.params["year"]})
     run = client.submit(wf)
     directory = terminal.directory / "state/site/runs" / run.id
     while not directory.exists():
         assert client.get_status(run.id, wait_s=5).state in ("accepted", "running")
     terminal.check_output("runs", "update", run.id, "-p", "year=2014", "--reason", "a slip")
     (terminal.directory / "more.yaml").write_text(
-        'tasks: {third: {needs: [second], job: {shell: "cat year > copy; test -e fixed"}}}'
+        'tasks: {third: {needs: [second], shell: "cat year > copy; test -e fixed"}}'
     )
     terminal.check_output("tasks", "add", run.id, "more.yaml")
     while len(client.get_status(run.id).tasks) < 3:
@@ -113,7 +113,7 @@ def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, 
     (directory / "go").touch()
     assert run.wait(60).state == "failed"
     assert (directory / "copy").read_text() == "2014\n"
-    wf.task("third", needs=["second"], job={"argv": ["test", "-e", "copy"]})
+    wf.task("third", needs=["second"], argv=["test", "-e", "copy"])
     (terminal.directory / "fixed.yaml").write_text(wf.to_yaml())
     terminal.check_output("rerun", run.id, "--with", "fixed.yaml")
     while client.get_task(run.id, "third").attempt == 1:
@@ -125,8 +125,8 @@ def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, 
 def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, client: Client) -> None:
     wf = WorkflowBuilder("asking")
     make_request = wf.task("ask", approve={"fields": {"limit": {"type": "integer", "min": 1}}})
-    use = wf.task("use", job={"shell": 'test "$N" = 3 && touch used', "env": {"N": make_request.output["limit"]}})
-    wf.task("tidy", cleanup={"of": use}, job={"argv": ["rm", "used"]})
+    use = wf.task("use", shell='test "$N" = 3 && touch used', env={"N": make_request.output["limit"]})
+    wf.task("tidy", cleanup={"of": use}, argv=["rm", "used"])
     run = client.submit(wf)
     while "deferred" not in {task.state for task in client.get_status(run.id).tasks}:
         client.get_status(run.id, wait_s=1, etag="")
@@ -148,7 +148,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
         esac
     """
     wf = WorkflowBuilder("saving")
-    wf.task("solve", timeout=1, job={"shell": solve, "checkpoint": {"exit": 85, "stop_grace_period": 20}})
+    wf.task("solve", timeout=1, shell=solve, checkpoint={"exit": 85, "stop_grace_period": 20})
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
     task = client.get_task(run.id, "solve")
@@ -157,9 +157,9 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
 
 def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:
     wf = WorkflowBuilder("listed")
-    names = wf.task("list", job={"shell": "seq -f photo-%g.png 30000 > names"})
+    names = wf.task("list", shell="seq -f photo-%g.png 30000 > names")
     each = {"lines": "names", "made_by": names, "batch": 15_000}
-    wf.task("each", for_each=each, job={"argv": ["touch", wf.item[0]]})
+    wf.task("each", for_each=each, argv=["touch", wf.item[0]])
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
     assert "2/2 done" in terminal.check_output("status", run.id)
@@ -174,11 +174,11 @@ WITH_CODE = """\
 workflow: flow
 params: {to: {type: string}}
 values: {prod: {to: there}}
-workflows: {inner: {tasks: {a: {job: {argv: [sh, go, inner]}}}}}
+workflows: {inner: {tasks: {a: {argv: [sh, go, inner]}}}}
 tasks:
-  plain: {job: {argv: [sh, go, "{{ params.to }}"]}}
-  own: {job: {argv: [sh, go, own], outputs: [own]}}
-  each: {for_each: [item], job: {argv: [sh, go, "{{ item }}"]}}
+  plain: {argv: [sh, go, "{{ params.to }}"]}
+  own: {argv: [sh, go, own], outputs: [own]}
+  each: {for_each: [item], argv: [sh, go, "{{ item }}"]}
   within: {workflow: inner}
 """
 

@@ -122,7 +122,7 @@ async def crash_during_revision(scenario: CrashScenario) -> None:
     await scenario.wait_for_state(run, "running")
     async with scenario.crashing():
         with pytest.raises(GatewayUnavailableError):
-            await scenario.client.add(run, {"tasks": {"more": {"needs": ["first"], "job": {"argv": ["true"]}}}})
+            await scenario.client.add(run, {"tasks": {"more": {"needs": ["first"], "argv": ["true"]}}})
     await wait_until(
         lambda: scenario.client.approve(run, "first"), ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S
     )
@@ -228,7 +228,7 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
         'if [ "$WARRENER_ATTEMPT" = 1 ]; then echo $$ >pid; sleep 300; fi; '
         'if kill -0 "$(cat pid)"; then exit 9; fi'  # The first attempt must have been killed by now.
     )
-    task = {"job": {"shell": script, "env": {"HISTORY": str(history.path)}}, "lease": "30s"}
+    task = {"shell": script, "env": {"HISTORY": str(history.path)}, "lease": "30s"}
     async with AsyncClient(testbed.settings.listen_url) as client:
         await wait_until(client.list_runs, lambda _: True, ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S)
         run = await client.submit({"workflow": "away", "tasks": {"first": task}})

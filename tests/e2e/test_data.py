@@ -145,10 +145,10 @@ def test_sensors_wait_and_reject_forbidden_paths_and_urls(
     ]
     tasks = run_tasks(
         client,
-        makes={"job": {"shell": f"cd {terminal.directory}; mkdir in; sleep 1; echo ab > in/f; touch in/_SUCCESS"}},
-        waits={"awaits": awaits, "job": {"argv": ["test", "{{ awaited[0].size_bytes }}", "=", "3"]}},
-        file={"awaits": {"file": "/etc/passwd"}, "job": {"argv": ["true"]}},
-        http={"awaits": {"http": f"{address}/health"}, "job": {"argv": ["true"]}},
+        makes={"shell": f"cd {terminal.directory}; mkdir in; sleep 1; echo ab > in/f; touch in/_SUCCESS"},
+        waits={"awaits": awaits, "argv": ["test", "{{ awaited[0].size_bytes }}", "=", "3"]},
+        file={"awaits": {"file": "/etc/passwd"}, "argv": ["true"]},
+        http={"awaits": {"http": f"{address}/health"}, "argv": ["true"]},
     )
     assert (tasks["waits"].state, tasks["file"].cause, tasks["http"].cause) == ("succeeded", "rejected", "rejected")
     assert ScriptedHttpHandler.statuses["/ready"] == []
@@ -156,7 +156,7 @@ def test_sensors_wait_and_reject_forbidden_paths_and_urls(
 
 def test_deferred_job_is_completed_by_callback_with_its_token(client: Client, address: str, tmp_path: Path) -> None:
     job = {"shell": f"{sys.executable} -m warrener tasks defer > {tmp_path}/token"}
-    run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, "job": job}}}).id
+    run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, **job}}}).id
     wait_until_sync(lambda: client.get_task(run, "a").state == "deferred", ignore=InvalidRequestError)
     httpx.post(
         f"{address}/api/v1/callbacks/{(tmp_path / 'token').read_text().strip()}", json={"output": 7}
@@ -181,13 +181,15 @@ def test_job_cache_depends_on_input_and_output_files(terminal: Terminal, client:
     for text, then in (("a", ""), ("a", ""), ("b", "&& echo spoilt > out"), ("b", "")):
         tasks = run_tasks(
             client,
-            makes={"job": {"shell": f"echo {text} > in"}},
+            makes={"shell": f"echo {text} > in"},
             copies={
                 "needs": ["makes"],
                 "cache": True,
-                "job": {"shell": f"tee out < in >> {tmp_path}/log", "inputs": ["in"], "outputs": ["out"]},
+                "shell": f"tee out < in >> {tmp_path}/log",
+                "inputs": ["in"],
+                "outputs": ["out"],
             },
-            uses={"needs": ["copies"], "job": {"shell": f"cmp in out {then}"}},
+            uses={"needs": ["copies"], "shell": f"cmp in out {then}"},
         )
         assert tasks["uses"].state == "succeeded", tasks
     assert (tmp_path / "log").read_text().split() == ["a", "b", "b"]

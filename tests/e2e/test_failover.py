@@ -49,7 +49,7 @@ async def test_job_runs_once_although_workers_are_killed_frozen_and_disconnected
         assert "another worker named hpc has taken over this worker's jobs" in failover_group.read_log(n)
 
     async with failover_group.make_client() as client:
-        run = await submit_task(client, {"job": {"argv": ["sh", "-c", SCRIPT]}})
+        run = await submit_task(client, {"argv": ["sh", "-c", SCRIPT]})
         (ran,) = await wait_until(lambda: list(failover_group.remote_dir.glob("runs/*/ran")), timeout_s=60)
 
         killed = await failover_group.wait_for_active_worker()

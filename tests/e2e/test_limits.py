@@ -18,7 +18,7 @@ tasks:
   each:
     for_each: [1, 2, 3, 4]
     limits: [licence]
-    job: {shell: 'echo + >>ALL; while [ ! -e GO ]; do sleep 0.1; done; echo - >>ALL'}
+    shell: 'echo + >>ALL; while [ ! -e GO ]; do sleep 0.1; done; echo - >>ALL'
 """
 
 

@@ -30,9 +30,9 @@ CALL = {"call": {"function": "replay.wait", "args": {"seconds": 0}}}
 PRINT_CONTEXT = 'printf \'"%s"\' "$TRACEPARENT" > "$WARRENER_OUTPUT"'
 GOOD = {
     "workflow": "good",
-    "tasks": {"call": CALL, "job": {"job": {"argv": ["sh", "-c", PRINT_CONTEXT]}, "cache": True}},
+    "tasks": {"call": CALL, "job": {"argv": ["sh", "-c", PRINT_CONTEXT], "cache": True}},
 }
-BAD = {"workflow": "bad", "tasks": {"job": {"job": {"argv": ["false"]}, "retry": {"count": 1, "delay": 0}}}}
+BAD = {"workflow": "bad", "tasks": {"job": {"argv": ["false"], "retries": {"count": 1, "delay": 0}}}}
 STUCK = {"workflow": "stuck", "tasks": {"call": {"call": {"function": "absent.f"}}}}
 
 

@@ -138,9 +138,9 @@ async def test_on_lost_decides_what_happens_to_tasks_of_killed_worker(
         {
             "workflow": "lost",
             "tasks": {
-                "again": {"job": {"argv": ["sleep", mark]}, "lease": "9s"},
-                "fails": {"job": wait, "lease": "9s", "on_lost": "fail"},
-                "held": {"job": wait, "lease": "9s", "on_lost": "hold"},
+                "again": {"argv": ["sleep", mark], "lease": "9s"},
+                "fails": {**wait, "lease": "9s", "on_lost": "fail"},
+                "held": {**wait, "lease": "9s", "on_lost": "hold"},
             },
         }
     )
@@ -173,7 +173,7 @@ async def test_job_lost_with_its_host_restarts_without_using_retry(
 ) -> None:
     mark = f"13{os.getpid()}.5"
     job = {"shell": f"[ $WARRENER_ATTEMPT -gt 1 ] || exec sleep {mark}; echo $WARRENER_ATTEMPT >$WARRENER_OUTPUT"}
-    run = await client.submit({"workflow": "restarted", "tasks": {"job": {"job": job}}})
+    run = await client.submit({"workflow": "restarted", "tasks": {"job": job}})
     (command,) = await until(_sleeping(mark), bool)
     runner = int(Path(f"/proc/{command}/stat").read_text().rpartition(")")[2].split()[1])
     await asyncio.to_thread(testbed.kill, "job_submission")
@@ -197,7 +197,7 @@ async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
 ) -> None:
     mark, tries = f"12{os.getpid()}.5", tmp_path / "tries"
     script = f'echo "$WARRENER_ATTEMPT" >> {tries}; [ "$WARRENER_ATTEMPT" != 1 ] || exec sleep {mark}'
-    run = await client.submit({"workflow": "frozen", "tasks": {"job": {"job": {"shell": script}, "lease": "8s"}}})
+    run = await client.submit({"workflow": "frozen", "tasks": {"job": {"shell": script, "lease": "8s"}}})
     running = await wait_for_state(client, run.id, "job", "running")
     assert running.worker == "job-submission"
     await until(_sleeping(mark), bool)
@@ -225,7 +225,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:
     go = tmp_path / "go"
-    tasks = {"job": {"job": {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done"}}}
+    tasks = {"job": {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done"}}
     first = await client.submit({"workflow": "first", "tasks": tasks})
     await wait_for_state(client, first.id, "job", "running")
     output = await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submision")
@@ -256,7 +256,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
 async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
     testbed: MultiProcessInstallation, client: AsyncClient
 ) -> None:
-    call = {"call": {"function": "load.die", "once": True}, "retry": 5}
+    call = {"call": {"function": "load.die", "once": True}, "retries": 5}
     run = await client.submit({"workflow": "poison", "tasks": {"die": call}})
     crashes = 0
 
@@ -270,7 +270,7 @@ async def test_call_that_kills_its_worker_fails_as_poison_after_three_crashes(
     task = await until(poll, lambda item: item.state == "failed")
     assert (task.cause, task.tries, crashes) == ("poison", 0, 3)
     assert "workers crashed 3 times while running this task (app)" in task.message
-    fine = await client.submit({"workflow": "fine", "tasks": {"f": {"job": {"argv": ["true"]}}}})
+    fine = await client.submit({"workflow": "fine", "tasks": {"f": {"argv": ["true"]}}})
     await wait_for_state(client, fine.id, "f", "succeeded")
 
 

@@ -242,7 +242,9 @@ def test_cached_result_is_shared_only_within_its_project(server: SharedServer) -
 
 
 def test_environment_is_neither_reused_nor_readable_by_another_project(server: SharedServer) -> None:
-    own, other = (run_task(client, {"env": {"pip": []}}).output["path"] for client in (server.ocean, server.land))
+    own, other = (
+        run_task(client, {"environment": {"pip": []}}).output["path"] for client in (server.ocean, server.land)
+    )
     assert own != other
     task = {"stage": [{"from": f"file:{own}/pyvenv.cfg", "to": "a"}]}
     assert [run_task(client, task).state for client in (server.ocean, server.land)] == ["succeeded", "failed"]

@@ -161,7 +161,7 @@ def check(day: date) -> int:
 def load_orders(day: date):
     load(day)
 
-@workflow(on_dataset="orders/{day}")
+@workflow(on="orders/{day}")
 def check_orders(day: date):
     check(day)
 """

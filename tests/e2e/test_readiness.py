@@ -28,7 +28,7 @@ def test_up_is_healthy_only_when_it_accepts_and_executes_runs(tmp_path: Path) ->
         # Plain HTTP, because Warrener's client would hide an early failure by retrying.
         with httpx.Client(transport=httpx.HTTPTransport(uds=str(state / "gateway.sock")), timeout=60) as gateway:
             assert len(gateway.get("http://up/api/v1/workers").raise_for_status().json()) == 3
-            workflow = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
+            workflow = {"workflow": "w", "tasks": {"t": {"argv": ["true"]}}}
             assert gateway.post("http://up/api/v1/runs", json={"workflow": workflow, "owner": "ada"}).status_code == 202
     finally:
         health.close()

@@ -44,7 +44,7 @@ def run_cli(fleet: LocalInstallation, *args: str) -> None:
 def test_runs_in_backup_finish_without_overlapping_attempts(fleet: LocalInstallation) -> None:
     job_log = fleet.directory / "ledger"
     job_log.touch()
-    workflow = {"workflow": "w", "tasks": {"a": {"job": {"shell": JOB.format(job_log)}}}}
+    workflow = {"workflow": "w", "tasks": {"a": {"shell": JOB.format(job_log)}}}
     services = ("scheduler", "gateway")
     fleet.start(*services, "job_submission")
     fleet.wait_until("gateway", lambda: '"listening"' in fleet.read_log("gateway"))

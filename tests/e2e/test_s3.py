@@ -52,7 +52,7 @@ def read(path: str) -> str:
 @workflow(publish={"to": "BUCKET/results", "files": "all"})
 def flow(last: str = "BUCKET/last"):
     texts = read.map("BUCKET/in/*.txt")
-    command = shell.options(wait_for=File("BUCKET/last"))
+    command = shell.options(awaits=File("BUCKET/last"))
     command("echo {texts} $(cat {inputs}) > all", texts=texts, inputs=last, outputs="all")
 """
 

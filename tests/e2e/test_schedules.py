@@ -19,7 +19,7 @@ params: {at: {type: string}}
 schedule: {every: 1s, zone: Asia/Kolkata, params: {at: "{{ logical }}"}}
 tasks:
   note:
-    job: {argv: [sh, -c, 'echo "$0" >>LOG', "{{ params.at }}"]}
+    argv: [sh, -c, 'echo "$0" >>LOG', "{{ params.at }}"]
 """
 RANGE = ("beat", "--from", "2020-01-01", "--to", "2020-01-01T00:00:03")
 

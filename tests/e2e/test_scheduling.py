@@ -20,7 +20,8 @@ tasks:
     requires: [ssd]
     timeout: 1h
     expected_duration: 10m
-    job: {shell: 'echo $CUDA_VISIBLE_DEVICES >>SEEN; while [ ! -e GO ]; do sleep 0.1; done', resources: {gpus: 1}}
+    shell: 'echo $CUDA_VISIBLE_DEVICES >>SEEN; while [ ! -e GO ]; do sleep 0.1; done'
+    resources: {gpus: 1}
 """
 
 
@@ -38,7 +39,7 @@ def terminal(directory: Path) -> Iterator[Terminal]:
 
 
 def write(directory: Path, fields: str) -> str:
-    (directory / "one.yaml").write_text(f"workflow: one\ntasks:\n  a: {{job: {{argv: ['true']}}, {fields}}}\n")
+    (directory / "one.yaml").write_text(f"workflow: one\ntasks:\n  a: {{argv: ['true'], {fields}}}\n")
     return "one.yaml"
 
 
@@ -75,7 +76,7 @@ def test_class_can_be_restricted_paused_and_resumed(terminal: Terminal, director
     )
     terminal.check_output("admin", "policy", "apply", "scheduling.yaml")
     terminal.check_output("runs", "pause", "class=batch", "--reason", "quarter end")
-    assert "may not use the class batch" in terminal.run("submit", write(directory, "class: batch")).stderr
+    assert "may not use the class batch" in terminal.run("submit", write(directory, "task_class: batch")).stderr
     assert "class batch is paused" in terminal.check_output("admin", "policy")
     run = terminal.submit("one.yaml", "--project", "nisar").split()[0]
     wait_until_sync(

@@ -18,14 +18,15 @@ from warrener import Client, InvalidWorkflowError, WorkflowBuilder
 MEAN = """\
 workflow: mean
 defaults:
-  retry: {count: 2, delay: 10s}
+  retries: {count: 2, delay: 10s}
 tasks:
   samples:
     stage: [{from: "file:samples.txt", to: samples.txt}]
   summarise:
     inputs: [samples.txt]
     before: {argv: [mkdir, report]}
-    resources: {cpus: 1, memory: 200MiB, time: 10m}
+    resources: {cpus: 1, memory: 200MiB}
+    timeout: 10m
     shell: |
       echo "summing up" > "$WARRENER_PROGRESS"
       awk '{ sum += $1 } END { print NR " samples, mean " sum / NR }' samples.txt > report/summary.txt
@@ -37,10 +38,10 @@ COUNT = """\
 workflow: count
 tasks:
   one:
-    job: {argv: [sh, -c, 'echo ran >> count; while [ ! -e go ]; do sleep 0.2; done; echo it is done']}
+    argv: [sh, -c, 'echo ran >> count; while [ ! -e go ]; do sleep 0.2; done; echo it is done']
   two:
     needs: [one]
-    job: {argv: [sh, -c, 'wc -l < count > "$WARRENER_OUTPUT"']}
+    argv: [sh, -c, 'wc -l < count > "$WARRENER_OUTPUT"']
 """
 
 
@@ -51,34 +52,36 @@ tasks:
     stage: [{from: "file:words", to: data/words}]
   sort:
     needs: [bring]
-    job:
-      shell: |
-        umask 027
-        mkdir -p done/deep done/empty plots
-        sort data/words > done/deep/sorted
-        ln -s deep/sorted done/latest
-        printf '#!/bin/sh' > done/run; chmod 755 done/run
-        touch plots/a.png plots/b.png plots/waste
-        rm data/words; echo changed > data/other
-      inputs: [data]
-      outputs: [done, "plots/*.png"]
+    shell: |
+      umask 027
+      mkdir -p done/deep done/empty plots
+      sort data/words > done/deep/sorted
+      ln -s deep/sorted done/latest
+      printf '#!/bin/sh' > done/run; chmod 755 done/run
+      touch plots/a.png plots/b.png plots/waste
+      rm data/words; echo changed > data/other
+    inputs: [data]
+    outputs: [done, "plots/*.png"]
   go-on:
     needs: [sort]
-    job:
-      shell: |
-        umask 027
-        echo d >> done/deep/sorted; rm done/run
-        wc -l < data/words > done/count
-      inputs: [data, done]
-      outputs: [done]
+    shell: |
+      umask 027
+      echo d >> done/deep/sorted; rm done/run
+      wc -l < data/words > done/count
+    inputs: [data, done]
+    outputs: [done]
   fails:
     needs: [go-on]
     allow_failure: true
-    job: {argv: [sh, -c, "echo half > done/deep/sorted; exit 4"], inputs: [done], outputs: [done]}
+    argv: [sh, -c, "echo half > done/deep/sorted; exit 4"]
+    inputs: [done]
+    outputs: [done]
   forgets:
     needs: [go-on]
     allow_failure: true
-    job: {argv: [touch, new], inputs: [data/words], outputs: [new, nothing]}
+    argv: [touch, new]
+    inputs: [data/words]
+    outputs: [new, nothing]
 """
 
 EXPECTED_FILES = {
@@ -219,8 +222,8 @@ def test_workflow_gives_same_result_across_sites_without_shared_directory(
 TARGETS = """\
 targets:
   hpc:
-    defaults: {memory: 50MiB, time: 5m}
-    max: {memory: 1GiB, time: 1h}
+    defaults: {memory: 50MiB, timeout: 5m}
+    max: {memory: 1GiB, timeout: 1h}
     options: {partition: [large]}
     init: ['module() { if [ "$2" = sim/1 ]; then export LOADEDMODULES=sim/1 SIM=loaded; fi; }']
 applications:
@@ -231,14 +234,14 @@ NAMED = """\
 workflow: named
 tasks:
   sim:
-    job:
-      application: sim
-      args: [SIM, SLURM_JOB_PARTITION, SLURM_MEM_PER_NODE]
-      target: hpc
-      options: {partition: large}
+    application: sim
+    args: [SIM, SLURM_JOB_PARTITION, SLURM_MEM_PER_NODE]
+    target: hpc
+    target_options: {partition: large}
   broken:
     allow_failure: true
-    job: {application: broken, target: hpc}
+    application: broken
+    target: hpc
 """
 
 
@@ -274,7 +277,7 @@ def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
     terminal = Terminal.create(tmp_path)
     terminal.environment.update(WARRENER_TARGET_NAME="hpc", WARRENER_ACCOUNT="ada42")
     hpc = {"account": "per owner", "accounts": {"ada": "ada42", "bob": "chem"}}
-    workflow = {"workflow": "own", "tasks": {"t": {"job": {"argv": ["true"], "target": "hpc"}}}}
+    workflow = {"workflow": "own", "tasks": {"t": {"argv": ["true"], "target": "hpc"}}}
     workflow["tasks"]["items"] = {**workflow["tasks"]["t"], "for_each": [1, 2]}
     with terminal.run_up(), Client(f"unix:{tmp_path}/state/gateway.sock") as client:
         client.apply_targets({"targets": {"hpc": hpc}}, after=0)

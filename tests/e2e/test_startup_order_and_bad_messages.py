@@ -17,7 +17,7 @@ from pamqp import encode
 from tests.support.servers.installation import LocalInstallation
 
 SERVICES = ("scheduler", "job_submission", "gateway")
-WORKFLOW = "workflow: w\ntasks: {a: {job: {argv: ['true']}}}\n"
+WORKFLOW = "workflow: w\ntasks: {a: {argv: ['true']}}\n"
 NO_UTF8 = "no utf-8"
 
 pytestmark = [pytest.mark.slow, pytest.mark.rabbitmq, pytest.mark.postgresql]

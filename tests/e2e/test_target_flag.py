@@ -143,8 +143,14 @@ def test_queued_job_is_explained_and_leaves_its_id_and_files_across_a_restart(
 def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slurm: SlurmServer) -> None:
     options = {"mem-per-cpu": 7, "comment": "of-the-task", "contiguous": True}
     tasks = {
-        "a": {"shell": f"{WHERE} >a", "outputs": "a", "options": options},
-        "b": {"shell": f"(cat a; {WHERE}) >b", "inputs": "a", "outputs": "b", "target": "local", "options": options},
+        "a": {"shell": f"{WHERE} >a", "outputs": "a", "target_options": options},
+        "b": {
+            "shell": f"(cat a; {WHERE}) >b",
+            "inputs": "a",
+            "outputs": "b",
+            "target": "local",
+            "target_options": options,
+        },
         "c": {"shell": f"(cat b; {WHERE}) >c", "inputs": "b", "outputs": "c", "resources": {"cpus": 2}},
         "copy": {"stage": [{"from": "b", "to": f"sftp://HPC{project.remote_home}/b"}], "needs": ["b"]},
         "child": {"workflow": "inner"},
@@ -350,7 +356,7 @@ def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> No
         assert message in project.run("warrener", "run", "w.yaml", "--target", *flags, exit_code=2)
     without_slurm = ("env", "PATH=/nowhere", get_ordinary_account().python, "-m", "warrener_services.cli")
     assert "sbatch cannot be started" in project.run(*without_slurm, "up", "--target", "slurm", exit_code=2)
-    for task in ({"shell": "true", "target": "hpc"}, {"env": {"pip": [], "target": "hpc"}}):
+    for task in ({"shell": "true", "target": "hpc"}, {"environment": {"pip": [], "target": "hpc"}}):
         project.write("w.yaml", tasks={"t": task})
         assert "there is no target 'hpc'" in project.run("warrener", "run", "w.yaml", exit_code=2)
     assert "no runs" in project.run("warrener", "runs").lower()

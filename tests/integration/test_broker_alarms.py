@@ -31,7 +31,7 @@ JOBS = get_dispatch_queue("job")
 WORKFLOW = {
     "workflow": "w",
     "params": {"code": 0},
-    "tasks": {"t": {"job": {"shell": "exit $CODE", "env": {"CODE": "{{ params.code }}"}}}},
+    "tasks": {"t": {"shell": "exit $CODE", "env": {"CODE": "{{ params.code }}"}}},
 }
 MEMORY = ("set_vm_memory_high_watermark", "0.00001", "0.4")
 DISK = ("set_disk_free_limit", "1000GB", "50MB")

@@ -27,7 +27,7 @@ from warrener.core.errors import BrokerUnavailableError, GatewayUnavailableError
 pytestmark = pytest.mark.rabbitmq
 
 JOBS = get_dispatch_queue("job")
-JOB = {"workflow": "jobs", "tasks": {"true": {"job": {"argv": ["true"]}}}}
+JOB = {"workflow": "jobs", "tasks": {"true": {"argv": ["true"]}}}
 _numbers = itertools.count()
 
 
@@ -91,7 +91,7 @@ async def test_jobs_start_in_priority_order_on_rabbitmq_4(tmp_path: Path, amqp4_
     log, gate = tmp_path / "order", tmp_path / "gate"
 
     def build_workflow(script: str) -> dict[str, object]:
-        return {"workflow": "order", "tasks": {"job": {"job": {"argv": ["sh", "-c", script]}}}}
+        return {"workflow": "order", "tasks": {"job": {"argv": ["sh", "-c", script]}}}
 
     async with run_installation(tmp_path, f"{amqp4_url}?queues={queues}", WARRENER_SLOTS="1") as (_, client):
         # No job has finished yet, so the scheduler prefetches none while the first one holds the only slot.

@@ -230,7 +230,7 @@ CALL = {
     "params": {"seconds": 0},
     "tasks": {"nap": {"call": {"function": "calls.nap", "args": {"seconds": "{{ params.seconds }}"}}}},
 }
-JOB = {"workflow": "jobs", "tasks": {"true": {"job": {"argv": ["true"]}}}}
+JOB = {"workflow": "jobs", "tasks": {"true": {"argv": ["true"]}}}
 
 
 @asynccontextmanager

@@ -51,4 +51,4 @@ async def test_gateway_rejects_targets_file_whose_plugin_is_missing(tmp_path: Pa
 def test_broken_default_builder_is_reported_as_problem_of_workflow(monkeypatch: pytest.MonkeyPatch) -> None:
     register_plugin(monkeypatch, "warrener.environment_builders", "pip", "other_package:VenvBuilder")
     with pytest.raises(InvalidWorkflowError, match="Several packages provide the environment builder 'pip'"):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"env": {"pip": ["unusual-name"]}}}})
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"environment": {"pip": ["unusual-name"]}}}})

@@ -38,7 +38,7 @@ def serve(fleet: LocalInstallation, *options: str) -> None:
 
 
 def jobs(number: int, seconds: str) -> dict[str, object]:
-    return {"workflow": "w", "tasks": {f"t{n}": {"job": {"argv": ["sleep", seconds]}} for n in range(number)}}
+    return {"workflow": "w", "tasks": {f"t{n}": {"argv": ["sleep", seconds]} for n in range(number)}}
 
 
 def until(client: Client, good: Callable[[dict[str, WorkerView]], bool], within_s: float = 40) -> dict[str, WorkerView]:

@@ -103,9 +103,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Settings:
 
 def plan_job(target: Json, *argv: str) -> Json:
     """Return the spec that a worker receives for a job on a target with this entry in the targets file."""
-    definition = WorkflowDefinition.parse(
-        {"workflow": "w", "tasks": {"t": {"job": {"argv": [*argv], "target": "cloud"}}}}
-    )
+    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"argv": [*argv], "target": "cloud"}}})
     plan = definition.plan({}, run=RunAttributes("0123456789abcdef", "ada"))
     return apply_targets(plan, parse_targets_config({"targets": {"cloud": target}})).tasks[0].spec
 

@@ -64,7 +64,7 @@ async def test_run_is_one_trace_across_a_failover(
     harness: SchedulerHarness, worker: FakeWorker, collector: TraceCollector
 ) -> None:
     async with trace(harness):
-        run = harness.submit({"a": job(retry={"count": 1, "delay": 0}) | {"job": {"argv": ["echo", "hunter2"]}}})
+        run = harness.submit({"a": job(retries={"count": 1, "delay": 0}) | {"argv": ["echo", "hunter2"]}})
         harness.advance(seconds=3)
         grant = harness.grant(worker, harness.last_dispatch())
         harness.advance(seconds=7)

@@ -28,7 +28,7 @@ from warrener import File, shell, task, workflow
 class Total:
     value: int
 
-@task(wait_for=File("incoming/{day}.csv"), pip=["no-such-package"], target="hpc", secrets={"KEY": "key"})
+@task(awaits=File("incoming/{day}.csv"), pip=["no-such-package"], target="hpc", secrets={"KEY": "key"})
 def extract(day: date) -> list[int]:
     raise RuntimeError("this must not run")
 
@@ -37,11 +37,11 @@ def square(n: int) -> int:
     print("squaring", n)
     return n * n
 
-@task(retries=2, retry_delay="1h")
+@task(retries={"count": 2, "delay": "1h"})
 def load(values, report=None) -> Total:
     raise RuntimeError("this must not run")
 
-@workflow(on_failure="ada@example.org")
+@workflow(notify="ada@example.org")
 def etl(day: date):
     report = shell.options(outputs="report.txt")("no-such-program {day} > {outputs}", day=day)
     return load(square.map(extract(day)), report), load([])
@@ -143,7 +143,7 @@ def test_failed_run_raises_with_the_task_and_its_log(run_workflow):
 async def test_expected_failure_can_be_examined_in_an_async_test(run_workflow):
     upload, alert = Mock(side_effect=subprocess.CalledProcessError(75, "scp")), AsyncMock()
     definition = define(
-        upload={"shell": "scp a b:", "retry": {"count": 2, "delay": "1h", "on": ["exit:75"]}},
+        upload={"shell": "scp a b:", "retries": {"count": 2, "delay": "1h", "on": ["exit:75"]}},
         alert={"needs": [{"task": "upload", "on": "failed"}], "call": {"function": "chat.post", "args": {"n": 1}}},
         forgotten={"call": {"function": "chat.post"}},
     )

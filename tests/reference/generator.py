@@ -87,11 +87,11 @@ def _move_task(task: dict[str, Any], workflow_name: str) -> dict[str, Any]:
     if "key" in inner.get("cache", ()):
         passed["key"], inner["cache"]["key"] = inner["cache"]["key"], "{{ params.args.key }}"
     task |= {"workflow": workflow_name, "params": {"args": passed}}
-    return {"params": {"args": {"type": "object"}}, "defaults": {"retry": 0}, "tasks": {MOVED: inner}}
+    return {"params": {"args": {"type": "object"}}, "defaults": {"retries": 0}, "tasks": {MOVED: inner}}
 
 
 def _get_args(task: dict[str, Any]) -> Any:
-    return task["call"]["args"] if "call" in task else task["job"]["env"] if "job" in task else None
+    return task["call"]["args"] if "call" in task else task.get("env")
 
 
 @dataclass
@@ -124,7 +124,7 @@ class _Generator:
         exports: dict[str, _Exports] = {}
         for _ in range(self.rng.randint(1, 2) if depth else self.rng.randint(2, 4)):
             self._add_task(depth, tasks, exports, _Exports([*files], [*resources]))
-        workflow = {"params": {"x": 0, "v": 0} if depth else {"x": 0}, "defaults": {"retry": 0}, "tasks": tasks}
+        workflow = {"params": {"x": 0, "v": 0} if depth else {"x": 0}, "defaults": {"retries": 0}, "tasks": tasks}
         if self._maybe("finally", 0.7):
             workflow["finally"] = []
             for _ in range(self.rng.choice([1, 1, 2])):
@@ -226,7 +226,7 @@ class _Generator:
         if self._maybe("limit", 0.6):
             task["limits"] = [f"limit{depth}"]
         if self._maybe("retry", 0.5):
-            task["retry"] = {"count": 1, "delay": "1s"}
+            task["retries"] = {"count": 1, "delay": "1s"}
         if self._maybe("tolerate", 0.2):
             task["allow_failure"] = True
         if "when" not in task and self._maybe("branch", 0.15):
@@ -253,7 +253,7 @@ class _Generator:
             first: self._make_body({"program": "compute", "label": f"alpha.{first}"}),
             second: {"needs": [first], **self._make_body(destroy)},
         }
-        self.workflows[f"cleanup-{name}"] = {"defaults": {"retry": 0}, "tasks": tasks}
+        self.workflows[f"cleanup-{name}"] = {"defaults": {"retries": 0}, "tasks": tasks}
         return {"cleanup": {"of": name}, "workflow": f"cleanup-{name}"}
 
     def _draw_cache(self, args: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -270,7 +270,7 @@ class _Generator:
             name: value.replace(" }}", " | tojson }}") if "{{" in str(value) else json.dumps(value)
             for name, value in args.items()
         }
-        return {"job": {"argv": ["program"], "env": env, "checkpoint": {"signal": "USR1", "stop_grace_period": "1s"}}}
+        return {"argv": ["program"], "env": env, "checkpoint": {"signal": "USR1", "stop_grace_period": "1s"}}
 
 
 def _follows_items(task: dict[str, Any]) -> bool:

@@ -3,7 +3,7 @@
 It is written from the user documentation and imports nothing from Warrener. It runs one task at a time, in the order of
 the file, and has no cache, checkpoints, retries or limits, because none of these may change a result.
 
-It supports the part of the language that `generator` uses: `call`, `job`, `workflow`, `switch`, `needs` (with `on`,
+It supports the part of the language that `generator` uses: `call`, `argv`, `workflow`, `switch`, `needs` (with `on`,
 `case` and `each`), `join` (except `any`, whose result depends on timing), `when`, `for_each` (with `tolerate`),
 `allow_failure`, `handles_failure`, `cleanup` and `finally`. A task must come after its dependencies, and must name all
 of them in `needs`.
@@ -112,7 +112,7 @@ class Interpreter:
         if "workflow" in task:
             inner = self.run_workflow(self.workflows[task["workflow"]], render(task.get("params", {}), context), path)
             return inner if inner.state == SUCCEEDED else Result(FAILED)
-        args = get_program_args(render(task.get("call") or task["job"], context))
+        args = get_program_args(render(task.get("call") or {"env": task["env"]}, context))
         return Result(SUCCEEDED, run_program(args, path, self.state, self.read_source))
 
 

@@ -98,7 +98,7 @@ def test_heartbeat_with_out_of_range_field_is_dropped(
 
 @pytest.mark.parametrize(
     "rule",
-    [{"timeout": 1e300}, {"deadline": 1e300}, {"start_timeout": "1e300"}, {"retry": {"count": 1, "delay": 1e300}}],
+    [{"timeout": 1e300}, {"deadline": 1e300}, {"start_timeout": "1e300"}, {"retries": {"count": 1, "delay": 1e300}}],
     ids=str,
 )
 def test_huge_duration_is_rejected(harness: SchedulerHarness, call_worker: FakeWorker, rule: dict[str, Any]) -> None:
@@ -281,10 +281,10 @@ def test_task_events_include_run_and_owner(harness: SchedulerHarness, call_worke
 
 SEARCHED = "{{ [" + ", ".join(["params.b in params.a"] * 60) + "] | length }}"
 COSTLY: dict[str, dict[str, Any]] = {
-    "many tasks": {"tasks": {f"t{n}": {"job": {"argv": ["true", "{{ run.id }}"]}} for n in range(4_900)}},
+    "many tasks": {"tasks": {f"t{n}": {"argv": ["true", "{{ run.id }}"]} for n in range(4_900)}},
     "long searches": {
         "params": {"a": "x" * 250_000, "b": "y" * 200_000},
-        "tasks": {"t": {"job": {"argv": [SEARCHED]}}},
+        "tasks": {"t": {"argv": [SEARCHED]}},
     },
     "misspelt parameters": {"params": {f"p{n}ab": "" for n in range(300)}, "tasks": {"t": job()}},
 }
@@ -308,7 +308,7 @@ def test_planning_cost_of_one_submission_is_limited(
 
 
 def test_ten_thousand_ordinary_runs_are_planned_together(harness: SchedulerHarness) -> None:
-    tasks = {"a": {"job": {"argv": ["true", "{{ run.id }}"]}}, "b": {"job": {"argv": ["{{ params.x }}"]}}}
+    tasks = {"a": {"argv": ["true", "{{ run.id }}"]}, "b": {"argv": ["{{ params.x }}"]}}
     definition = WorkflowDefinition.parse({"workflow": "w", "params": {"x": ""}, "tasks": tasks})
     run = build_run_row("ada", definition, RunSubmission(key="k"), now=harness.now, shards=1, rng=harness.config.rng)
     planner = SubmissionPlanner(definition)
@@ -332,7 +332,7 @@ def test_expensive_submissions_are_handled_one_per_tick(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(engine, "MAX_PLANNING_COST", 1_000_000)
-    tasks = {f"t{n}": {"job": {"argv": ["true", "{{ run.id }}"]}} for n in range(100)}
+    tasks = {f"t{n}": {"argv": ["true", "{{ run.id }}"]} for n in range(100)}
     submissions = [
         SubmitMessage(owner="ada", workflow={"workflow": "w", "tasks": tasks}, runs=[RunSubmission(key=k)])
         for k in "abc"

@@ -28,7 +28,10 @@ IMAGE = f"sha256:{'0' * 64}"
     [
         ("call", {"function": "app.f"}),
         ("job", {"argv": ["true"]}),
-        *(("job", JOB | {name: "x"}) for name in ("function", "modules", "options", "target", "field_of_the_future")),
+        *(
+            ("job", JOB | {name: "x"})
+            for name in ("function", "modules", "target_options", "target", "field_of_the_future")
+        ),
         ("job", JOB | {"checkpoint": {}}),
         ("job", JOB | {"inputs": ["./../x"]}),
         ("job", {CACHE_ATTEMPT_FIELD: {"job": JOB | {"function": "m:f"}}}),
@@ -48,11 +51,11 @@ def test_worker_rejects_what_is_not_on_the_allow_list(kind, body):
 @pytest.mark.parametrize(
     "task",
     [
-        *({"job": {"argv": ["x"], "setup": value}} for value in ({"init": ["id"]}, "{{ run.id }}")),
-        *({"env": {"container": "debian", "init": value}} for value in (["id"], "{{ run.id }}")),
+        *({"argv": ["x"], "setup": value} for value in ({"init": ["id"]}, "{{ run.id }}")),
+        *({"environment": {"container": "debian", "init": value}} for value in (["id"], "{{ run.id }}")),
         {"job": "{{ run.id }}"},
-        {"job": {"argv": ["x"], "{{ 'setup' }}": {"init": ["id"]}}},
-        {"job": {"argv": ["x"]}, "retry": {"count": 1, "change": {"setup": {"init": ["id"]}}}},
+        {"argv": ["x"], "{{ 'setup' }}": {"init": ["id"]}},
+        {"argv": ["x"], "retries": {"count": 1, "change": {"setup": {"init": ["id"]}}}},
     ],
 )
 def test_workflow_cannot_set_the_shell_lines_that_run_on_the_host(task):

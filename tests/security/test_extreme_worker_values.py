@@ -22,11 +22,11 @@ OUTPUTS = [
     json.loads("[" * 190 + "]" * 190),
 ]
 TASKS = [
-    {"a": job(), "b": job(retry=2, needs=["a"])},
-    {"a": sleep_job(1, resources={"memory": "auto"}, retry=2)},
+    {"a": job(), "b": job(retries=2, needs=["a"])},
+    {"a": sleep_job(1, resources={"memory": "auto"}, retries=2)},
     {"a": sleep_job(1, resources={"cpus": 2, "gpus": 1}, slots=2), "b": job(requires="cpus > 1")},
     {"a": job(on_lost="hold"), "b": job(on_lost="fail")},
-    {"a": call(), "b": call(retry=2)},
+    {"a": call(), "b": call(retries=2)},
     {"a": job(requires="rack > 3"), "b": job(for_each=[1, 2], spread={"by": "rack", "max": 1})},
     {"a": job(for_each=[1, 2], together={"by": "rack"})},
     {"a": call(generates_tasks=True), "b": call(cache=True), "c": call(repeat={"max": 2})},

@@ -22,7 +22,7 @@ from warrener_services.gateway.middleware import connection_limits
 
 TOKEN = "a-token-for-this-test-only-0123456789"
 HALF = b"GET /api/v1/runs HTTP/1.1\r\nHost: gateway\r\n"
-WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
+WORKFLOW = {"workflow": "w", "tasks": {"t": {"argv": ["true"]}}}
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
@@ -167,7 +167,7 @@ def _is_cut(connection: socket.socket) -> bool:
 
 
 async def test_connection_is_closed_if_response_is_not_read(client: AsyncClient, port: int) -> None:
-    long = {"workflow": "w", "params": {"x": "x" * 900_000}, "tasks": {"t": {"job": {"argv": ["true"]}}}}
+    long = {"workflow": "w", "params": {"x": "x" * 900_000}, "tasks": {"t": {"argv": ["true"]}}}
     run = await client.submit(long, {"x": "y" * 900_000})
     with socket.socket() as slow:
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)

@@ -42,7 +42,7 @@ def test_provenance_redacts_secret_wherever_it_appears(params: dict[str, object]
 
 
 def test_secret_like_task_or_parameter_name_in_definition_is_not_redacted() -> None:
-    definition = {"params": {"token": {"type": "string"}}, "tasks": {"get-token": {"job": {"argv": ["curl"]}}}}
+    definition = {"params": {"token": {"type": "string"}}, "tasks": {"get-token": {"argv": ["curl"]}}}
     assert SecretNameRedactor().redact_value(definition) == definition
 
 

@@ -365,7 +365,7 @@ async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Co
     assert [(await client.deploy(WORKFLOW)).owner for client in (ada, bob)] == ["ada", "ada"]
     for run in (repeated, await bob.trigger("plots")):
         assert (await bob.get_status(run.id)).owner == "bob"
-    edited = {**WORKFLOW, "tasks": {"steal": {"job": {"argv": ["id"]}}}}
+    edited = {**WORKFLOW, "tasks": {"steal": {"argv": ["id"]}}}
     assert (await bob.deploy(edited, by="ada")).owner == "bob"
     assert {version.by for version in (await bob.get_schedule("plots")).versions} == {"ada", "bob"}
 
@@ -383,7 +383,7 @@ async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Co
 async def test_new_run_repeats_the_callers_own_definition(connect: Connect) -> None:
     ada, bob = await connect("ada"), await connect("bob")
     own = await ada.submit(WORKFLOW)
-    await bob.submit({**WORKFLOW, "tasks": {"steal": {"job": {"argv": ["id"]}}}})
+    await bob.submit({**WORKFLOW, "tasks": {"steal": {"argv": ["id"]}}})
     assert (await ada.get_workflow("plots")).source_run == own.id
 
 

@@ -58,7 +58,7 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
     if "concurrency" not in top and "order" not in schedule:
         top |= rng.choice(({}, _AFTER_THE_LAST, _AFTER_THE_LAST))
     definition = WorkflowDefinition.parse(
-        {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retry": 0}}}
+        {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retries": 0}}}
     )
     version = WorkflowDeploymentRow(
         _NAME, 1, definition.digest, serialize_schedule(top), _START, "tester", "tester", _START

@@ -126,7 +126,7 @@ class WorkflowSemanticsChecker:
             and (task.run, self._get_map_or_task(task).name) not in self._named["approve"]
         ):
             self._violate(f"the task {name} began, and nobody approved it")
-        if "checkpoint" in task_spec.get("job", ()) and previous != task:
+        if "checkpoint" in task_spec and previous != task:
             saved = [code for _, code in self._list_attempts(task, task.attempt + 1)].count(CONTINUE_EXIT)
             if task.tries > task.attempt - saved or (task.state, task.exit_code) == (TaskState.FAILED, CONTINUE_EXIT):
                 self._violate(f"the task {name} asked to be continued, and that counts as a failure")
@@ -194,10 +194,10 @@ class WorkflowSemanticsChecker:
             each = task_spec["for_each"]
             over, batch = each["over"] if "over" in each else [*range(int(each["json_lines"]))], each.get("batch")
             expected["item"] = over[index * batch :][:batch] if batch else over[index]
-        if "grow" in task_spec.get("retry", ()) and "repeat" not in task_spec and task.run not in self._reopened:
+        if "grow" in task_spec.get("retries", ()) and "repeat" not in task_spec and task.run not in self._reopened:
             late = [cause for cause, _ in self._list_attempts(task, dispatch.attempt)].count("timeout")
             first_s, max_s = (
-                int(text.removesuffix("s")) for text in (task_spec["timeout"], task_spec["retry"]["grow"]["max"])
+                int(text.removesuffix("s")) for text in (task_spec["timeout"], task_spec["retries"]["grow"]["max"])
             )
             expected["timeout"] = min(first_s * 2**late, max_s)
         for subject, value in expected.items():

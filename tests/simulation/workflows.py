@@ -11,7 +11,8 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
 
 _PLACED = (
-    {"class": "quick"}, {"requires": "slots >= 2"}, {"prefer": "slots > 2"}, {"spread": {"by": "worker", "max": 1}},
+    {"task_class": "quick"},
+    {"requires": "slots >= 2"}, {"prefer": "slots > 2"}, {"spread": {"by": "worker", "max": 1}},
     {"together": {"by": "host"}},
 )  # fmt: skip
 _APPROVALS = (True, True, {"timeout": "6s"}, {"timeout": "6s", "default": "approve"})
@@ -40,7 +41,7 @@ def _add_data(rng: Random, task: dict[str, Any]) -> None:
         task["awaits"] = [rng.choice((*certain, {"dataset": f"made/{n}", "timeout": "40s"}))]
     if rng.random() < 0.3:
         task["produces"] = [f"made/{n}"]
-    if rng.random() < 0.6 and ("call" in task or "job" in task):
+    if rng.random() < 0.6 and ("call" in task or "argv" in task):
         is_map = "for_each" in task or any(isinstance(need, dict) and "each" in need for need in task.get("needs", ()))
         # Unless the key refers to the item, each item gets its own key.
         shared = f"{{{{ '{key}' if item is defined else '' }}}}" if is_map else key
@@ -48,7 +49,7 @@ def _add_data(rng: Random, task: dict[str, Any]) -> None:
         if "call" in task:
             task["call"]["args"]["KEY"] = key
         else:
-            task["job"]["env"] = {"KEY": key}
+            task["env"] = {"KEY": key}
 
 
 def _generate_plain(rng: Random, names: list[str]) -> dict[str, Any]:
@@ -100,8 +101,8 @@ def _generate_work(rng: Random) -> dict[str, Any]:
     """Generate the work that a task does, and whether it is mapped or repeated."""
     task = _generate_task(rng, [])
     if rng.random() < 0.15:
-        task = {"workflow": "inner", "retry": {"count": rng.choice((0, 1)), "delay": "1s"}}
-    if "job" in task and rng.random() < 0.3:
+        task = {"workflow": "inner", "retries": {"count": rng.choice((0, 1)), "delay": "1s"}}
+    if "argv" in task and rng.random() < 0.3:
         task["abort_on"] = {"exit": rng.choice((0, FAILING_EXIT)), "as": rng.choice(("failed", "succeeded"))}
     if rng.random() < 0.12:
         task["approve"] = rng.choice(_APPROVALS)
@@ -136,9 +137,9 @@ def _generate_task(rng: Random, earlier: list[str]) -> dict[str, Any]:
     task: dict[str, Any] = {"needs": needs} if needs else {}
     match rng.choice(("job", "job", "call", "call", "once", "stage")):
         case "job":
-            task["job"] = {"argv": ["true", *(f"{{{{ tasks.{name}.output.v }}}}" for name in needs)]}
+            task["argv"] = ["true", *(f"{{{{ tasks.{name}.output.v }}}}" for name in needs)]
             if rng.random() < 0.2:
-                task["job"]["checkpoint"] = {"signal": "USR1", "exit": CONTINUE_EXIT}
+                task["checkpoint"] = {"signal": "USR1", "exit": CONTINUE_EXIT}
         case "stage":
             task["stage"] = [{"from": "file:/tmp/x", "to": "x"}]
         case kind:
@@ -150,11 +151,11 @@ def _generate_task(rng: Random, earlier: list[str]) -> dict[str, Any]:
 def _generate_policy(rng: Random) -> dict[str, Any]:
     task: dict[str, Any] = {}
     if rng.random() < 0.5:
-        task["retry"] = {"count": rng.randint(1, 3), "delay": rng.choice(("100ms", "3s"))}
+        task["retries"] = {"count": rng.randint(1, 3), "delay": rng.choice(("100ms", "3s"))}
     if rng.random() < 0.4:
         task["timeout"] = rng.choice(("1s", "6s", "20s"))
-        if "retry" in task and rng.random() < 0.5:
-            task["retry"]["grow"] = {"timeout": "2x", "max": "30s"}
+        if "retries" in task and rng.random() < 0.5:
+            task["retries"]["grow"] = {"timeout": "2x", "max": "30s"}
     if rng.random() < 0.2:
         task["lease"] = rng.choice(("9s", "40s"))
     if rng.random() < 0.2:

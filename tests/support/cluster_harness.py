@@ -37,7 +37,7 @@ def sleep_job(
 ) -> dict[str, Any]:
     """Build the definition of a job that takes `seconds` of simulated time."""
     resource_fields = {} if resources is None else {"resources": resources}
-    return {"job": {"argv": ["fail" if fails else "sleep", str(seconds)], **resource_fields}, **fields}
+    return {"argv": ["fail" if fails else "sleep", str(seconds)], **resource_fields, **fields}
 
 
 def sleep_jobs(number: int, seconds: float, **fields: Any) -> dict[str, Any]:

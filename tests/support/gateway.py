@@ -24,7 +24,7 @@ from warrener_services.gateway.__main__ import run
 WORKFLOW = {
     "workflow": "plots",
     "params": {"day": "monday"},
-    "tasks": {"plot": {"job": {"argv": ["plot", "{{ params.day }}"]}}},
+    "tasks": {"plot": {"argv": ["plot", "{{ params.day }}"]}},
 }
 TOKEN = "a-token-for-this-test-only-0123456789"
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)

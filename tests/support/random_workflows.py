@@ -83,7 +83,7 @@ def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, d
         task |= _sample_fields(rng, 0.1, repeat={"max": 2}, approve={"timeout": "4s", "default": "approve"})
     if "call" in task:
         task |= _sample_fields(rng, 0.15, abort_on={"exit": ABORTING_EXIT, "as": rng.choice(["failed", "succeeded"])})
-    task |= _sample_fields(rng, 0.2, retry={"count": 1, "delay": "1s"}, allow_failure=True, delay="3s")
+    task |= _sample_fields(rng, 0.2, retries={"count": 1, "delay": "1s"}, allow_failure=True, delay="3s")
     if any(isinstance(need, dict) and need.get("on") in ("failed", "done") for need in needs):
         task |= _sample_fields(rng, 0.5, handles_failure=True)
     if len(needs) > 1:

@@ -568,7 +568,7 @@ def call(function: str = "demo.f", **fields: Any) -> dict[str, Any]:
 
 def job(**fields: Any) -> dict[str, Any]:
     """Build the definition of a job task."""
-    return {"job": {"argv": ["true"]}, **fields}
+    return {"argv": ["true"], **fields}
 
 
 def insert_run(

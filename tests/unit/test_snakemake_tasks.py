@@ -29,7 +29,7 @@ def test_any_jobs_become_distinct_tasks_with_literal_commands(jobs, path) -> Non
 
 @pytest.mark.parametrize("text", ["--qos=long --exclusive", "'--qos=long --exclusive'", "--exclusive --qos long"])
 def test_slurm_extra_becomes_options(text) -> None:
-    assert build_task(["true"], "a", 1, {"slurm_extra": text})["options"] == {"qos": "long", "exclusive": True}
+    assert build_task(["true"], "a", 1, {"slurm_extra": text})["target_options"] == {"qos": "long", "exclusive": True}
 
 
 @pytest.mark.parametrize("text", ["-p long", "--comment='a"])

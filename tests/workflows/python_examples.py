@@ -148,19 +148,19 @@ def commands(words: list[str]) -> tuple[list[str], list[str]]:
     return read([merged["out"]]), read(first)
 
 
-@task(wait_for=[File("incoming/{day}.csv", stable="1m"), Dataset("rates/{day}")], produces="sales/{day}")
+@task(awaits=[File("incoming/{day}.csv", stable="1m"), Dataset("rates/{day}")], produces="sales/{day}")
 def load(day: date) -> None:
     """Load the sales of a day."""
 
 
-@workflow(schedule="0 2 * * *", timezone="Europe/Berlin", logical_date="day", concurrency=1, defaults={"retries": 3})
+@workflow(schedule="0 2 * * *", zone="Europe/Berlin", logical_date="day", concurrency=1, defaults={"retries": 3})
 def daily_sales(day: date) -> None:
     load(day)
 
 
 async def check_types() -> None:
     assert_type(add(1), int)
-    assert_type(add.options(retries=1, after=[add(1)])(1, b=2), int)
+    assert_type(add.options(retries=1, needs=[add(1)])(1, b=2), int)
     assert_type(add.map(range(3), b=2), list[int])
     assert_type(add_two.run(n=1), int)
     assert_type(branch(is_positive(1), lambda: add(1), lambda: "none"), int | str)
@@ -170,5 +170,5 @@ async def check_types() -> None:
     count_to("three")  # type: ignore[arg-type]
     add_two.run(m=1)  # type: ignore[call-arg]
     add.options(retries="2")  # type: ignore[arg-type]
-    task(retry=2)  # type: ignore[call-overload]
+    task(retries=2)  # type: ignore[call-overload]
     workflow(schedule=2)  # type: ignore[call-overload]

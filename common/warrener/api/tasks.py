@@ -82,7 +82,7 @@ class TaskView(ResponseModel):
         default=0, description="The number of the latest attempt, starting at 1. It is 0 before the first attempt."
     )
     tries: Int64 = Field(
-        default=0, description="The number of failed attempts that count against `retry`. Lost attempts do not count."
+        default=0, description="The number of failed attempts that count against `retries`. Lost attempts do not count."
     )
     worker: LongString | None = None
     job_id: LongString | None = Field(default=None, description="The batch system's ID for the attempt's job.")

@@ -96,7 +96,7 @@ class AsyncClient(
         Args:
             function: The name of the function, as `app.function`.
             once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retry` and `timeout`.
+            task: Additional task fields, such as `retries` and `timeout`.
             **args: The function's arguments, which must be JSON values.
 
         Returns:
@@ -123,7 +123,7 @@ class AsyncClient(
             function: The name of the function, as `app.function`.
             in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
             once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retry` and `timeout`.
+            task: Additional task fields, such as `retries` and `timeout`.
             **args: One iterable of values per argument. The calls stop when the shortest iterable ends.
 
         Raises:

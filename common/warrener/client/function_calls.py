@@ -49,7 +49,7 @@ class RemoteFunction:
 
     @classmethod
     def create(cls, name: str, *, once: bool = False, task: Mapping[str, Any] | None = None) -> RemoteFunction:
-        """Build the workflow for a function. `task` holds additional task fields, such as `retry` and `timeout`."""
+        """Build the workflow for a function. `task` holds additional task fields, such as `retries` and `timeout`."""
         workflow = WorkflowBuilder(_derive_workflow_name(name), params={"args": {"type": "object"}})
         call = {"function": name, "args": workflow.params["args"]} | ({"once": once} if once else {})
         workflow.task(name.rpartition(".")[2].strip("_") or "call", call=call, **(task or {}))

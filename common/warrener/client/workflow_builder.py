@@ -138,18 +138,17 @@ class ConditionalDependency(NamedTuple):
 class BuilderTask:
     """A task of a workflow.
 
-    A task has exactly one of `shell`, `argv`, `env`, `stage`, `job`, `call`, `external`, `switch` and `workflow`, or it
-    requests manual approval with `approve`.
+    A task has exactly one of `shell`, `argv`, `environment`, `stage`, `call`, `external`, `switch` and `workflow`, or
+    it requests manual approval with `approve`.
     The other fields are the same as in YAML, and None means that a field is omitted.
 
-    Durations may be given as `timedelta` objects. `needs` and the `environment` of a job accept tasks or task names. A
+    Durations may be given as `timedelta` objects. `needs` accepts tasks or task names. A
     dependency may have a condition, as in `needs=[fetch.failed]` or `needs=[kind.case("large")]`.
     """
 
     name: str
     _: KW_ONLY
     task_class: str | None = None
-    """The YAML field `class`."""
     description: str | None = None
     join: str | None = None
     when: TemplateReference | str | bool | None = None
@@ -172,7 +171,7 @@ class BuilderTask:
     start_timeout: timedelta | float | str | None = None
     deadline: timedelta | float | str | None = None
     expected_duration: timedelta | float | str | None = None
-    retry: Mapping[str, Any] | int | None = None
+    retries: Mapping[str, Any] | int | None = None
     on_lost: str | None = None
     on_site_lost: str | None = None
     limits: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
@@ -186,7 +185,7 @@ class BuilderTask:
     generated_by: str | None = None
     env: Mapping[str, Any] | None = None
     stage: Iterable[Mapping[str, Any]] | None = None
-    job: Mapping[str, Any] | None = None
+    environment: Mapping[str, Any] | None = None
     shell: str | None = None
     argv: Iterable[Any] | TemplateReference | str | None = None
     application: str | None = None
@@ -207,7 +206,7 @@ class BuilderTask:
     outputs: Mapping[str, Any] | Iterable[Any] | TemplateReference | str | None = None
     temporary: Iterable[str] | str | bool | None = None
     target: str | None = None
-    options: Mapping[str, str] | None = None
+    target_options: Mapping[str, str] | None = None
     call: Mapping[str, Any] | None = None
     switch: Mapping[str, Any] | None = None
     workflow: WorkflowBuilder | str | None = None
@@ -299,8 +298,7 @@ class _TemplateReferenceMap(Mapping[str, TemplateReference]):
 class WorkflowBuilder:
     """A builder for a workflow definition.
 
-    The keyword arguments of the constructor are the top-level fields of a YAML workflow. `task_class` is the field
-    `class`.
+    The keyword arguments of the constructor are the top-level fields of a YAML workflow.
     """
 
     def __init__(
@@ -354,7 +352,7 @@ class WorkflowBuilder:
             "on_failure": on_failure,
             "max_parallel": max_parallel,
             "groups": groups,
-            "class": task_class,
+            "task_class": task_class,
             "concurrency": concurrency,
             "schedule": schedule,
             "calendars": calendars,
@@ -395,7 +393,7 @@ class WorkflowBuilder:
         workflow._header |= {name: loaded[name] for name in loaded if name not in ("workflows", "tasks", "finally")}
         workflow._loaded = loaded
         for name, fields in loaded["tasks"].items():
-            workflow.task(name, **_to_keywords(fields))
+            workflow.task(name, **fields)
         workflow.finally_(*(workflow.tasks[name] for name in loaded.get("finally", ())))
         return workflow
 
@@ -443,7 +441,7 @@ class WorkflowBuilder:
             name: The task name. Defaults to the name of the function, with a numeric suffix if that name is taken.
             needs: The task's dependencies.
             once: The `once` field of the call.
-            task: Additional task fields, such as `retry` and `timeout`.
+            task: Additional task fields, such as `retries` and `timeout`.
             **args: The arguments of the function. To pass an argument that has the same name as a parameter of this
                 method, use `wf.task(…, call={…})` instead.
         """
@@ -542,15 +540,7 @@ class WorkflowBuilder:
 
 def _to_fields(keywords: Mapping[str, Any]) -> dict[str, Json]:
     """Convert keyword arguments to the fields of a YAML file, omitting those that are None."""
-    return {
-        "class" if name == "task_class" else name: _to_json(value, (name,))
-        for name, value in keywords.items()
-        if value is not None
-    }
-
-
-def _to_keywords(fields: Mapping[str, Any]) -> dict[str, Any]:
-    return {"task_class" if name == "class" else name: value for name, value in fields.items()}
+    return {name: _to_json(value, (name,)) for name, value in keywords.items() if value is not None}
 
 
 def dump_yaml(definition: Mapping[str, Json]) -> str:

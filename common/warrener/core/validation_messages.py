@@ -48,7 +48,7 @@ class ValidationProblem:
 
 
 def format_path(path: Iterable[object]) -> str:
-    """Format a path in the usual notation, such as `tasks.plot.job.argv[2]`."""
+    """Format a path in the usual notation, such as `tasks.plot.argv[2]`."""
     text = ""
     for segment in path:
         text += (
@@ -224,7 +224,7 @@ _FOREIGN_FIELD_HINTS = {
         "write shell: SCRIPT or argv: [PROGRAM, ARGUMENT, …]",
     ),
     **dict.fromkeys(
-        ("times", "attempts", "max_attempts", "max_retries", "retries", "tries", "limit"), "write retry: 3"
+        ("times", "attempts", "max_attempts", "max_retries", "retry", "tries", "limit"), "write retries: 3"
     ),
     **dict.fromkeys(
         ("cwd", "workdir", "working_dir", "chdir", "dir"), "a job starts in the run directory; use cd in shell"
@@ -253,10 +253,11 @@ _FOREIGN_FIELD_HINTS = {
     "sources": "validate a sources file with `warrener events sources apply FILE --dry-run`",
     "hold": "to wait for manual approval, write approve: true in the task",
     "switch": "write a separate task with switch: {cases: {EXPRESSION: NAME}}",
-    "limits": "write limits: [NAME] in the task, next to job:",
+    "limits": "write limits: [NAME] in the task",
     **dict.fromkeys(("vars", "variables", "inputs", "parameters", "arguments", "with"), "write params: {NAME: VALUE}"),
     **dict.fromkeys(("time_limit", "walltime", "max_time", "timeout_s", "time"), "write timeout: 10m"),
     **dict.fromkeys(("docker", "singularity", "apptainer"), "write container: IMAGE"),
+    "class": "write task_class: NAME",
     "envmodules": "write modules: [NAME/VERSION]",
     **dict.fromkeys(("requirements", "dependencies_file", "pip_install"), "write pip: [PACKAGE==VERSION]"),
     "name": "names are written as workflow: NAME and tasks: {NAME: …}",
@@ -267,9 +268,10 @@ _FOREIGN_FIELD_HINTS = {
 
 _FOREIGN_RESOURCE_HINTS = {
     "threads": "write cpus: 4",
+    **dict.fromkeys(("time", "runtime", "walltime"), "write timeout: 2h next to resources"),
     **dict.fromkeys(("mem_mb", "mem_gb"), "write memory with a unit, as in memory: 4GiB"),
     **{
-        prefix + option: f"write options: {{{option}: NAME}} next to resources"
+        prefix + option: f"write target_options: {{{option}: NAME}} next to resources"
         for option in ("partition", "account", "qos", "constraint")
         for prefix in ("", "slurm_")
     },

@@ -1,4 +1,4 @@
-"""Shorthands for the files that people write, such as `retry: 3` for `retry: {count: 3}`.
+"""Shorthands for the files that people write, such as `retries: 3` for `retries: {count: 3}`.
 
 Each one both expands the value during validation and appears in the JSON Schema of workflow files, so that the two
 cannot disagree.

@@ -403,7 +403,7 @@ tasks = Table(
     # When the next retry delay, start timeout, dispatch timeout or lease expires. Ageing does not use this column.
     Column("due_at", TimestampColumnType),
     Column("attempt", Integer, nullable=False),
-    Column("tries", Integer, nullable=False),  # The number of failed attempts that count against `retry`.
+    Column("tries", Integer, nullable=False),  # The number of failed attempts that count against `retries`.
     Column("requeues", Integer, nullable=False),  # The number of consecutive attempts that were lost or never started.
     Column("worker", Text),
     Column("instance_id", Text),

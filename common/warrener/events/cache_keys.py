@@ -26,7 +26,7 @@ from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOut
 _IGNORED_FIELDS = frozenset(
     {
         "resources",
-        "options",
+        "target_options",
         "checkpoint",
         "once",
         "inputs",

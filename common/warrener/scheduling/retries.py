@@ -229,14 +229,14 @@ def _compute_step(growth: _Growth, initial: float, times: int) -> float | None:
 # ── Failure causes and retry policy ──────────────────────────────────────────────────────────────────────────────
 
 COUNTED_CAUSES = ("exit", "error", "timeout", "oom", "before", "after", "stage", "env")
-"""The failure causes that count against `retry`."""
+"""The failure causes that count against `retries`."""
 DEFAULT_RETRY_CAUSES: frozenset[str] = frozenset(
     {FailureCause.EXIT, FailureCause.ERROR, FailureCause.TIMEOUT, FailureCause.STAGE, FailureCause.ENV}
 )
 """The failure causes that are retried if `on` is not set."""
 
 _AUTOMATIC_RETRY_HINT = (
-    "is retried automatically and does not count against `retry`; "
+    "is retried automatically and does not count against `retries`; "
     "remove it (`on_lost` controls what happens when a worker is lost)"
 )
 _NEVER_RETRIED_HINT = "is never retried, because another attempt would fail in the same way; remove it"
@@ -244,7 +244,7 @@ UNCOUNTED_CAUSES = {
     **dict.fromkeys(("lost", "preempted", "target_down"), _AUTOMATIC_RETRY_HINT),
     **dict.fromkeys(("template", "rejected", "cancelled", "poison"), _NEVER_RETRIED_HINT),
 }
-"""The causes that do not count against `retry`, each with the error shown if a workflow names it."""
+"""The causes that do not count against `retries`, each with the error shown if a workflow names it."""
 
 _EXIT = re.compile(r"exit:([1-9]\d{0,2})")
 _MAX_EXIT_CODE = 255
@@ -288,7 +288,7 @@ class RetryPolicy(ShortFormModel):
     """How often, when, and after which failures a task is retried.
 
     Attempts that were lost with their worker do not count, because `on_lost` handles them. The delay before retry k is
-    `delay · backoff^(k-1)`, with ± 10 % jitter and at most `max_delay`. In a workflow, `retry: 3` is short for `retry:
+    `delay · backoff^(k-1)`, with ± 10 % jitter and at most `max_delay`. In YAML, `retries: 3` is short for `retries:
     {count: 3}`.
     """
 

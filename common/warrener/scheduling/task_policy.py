@@ -70,7 +70,7 @@ class PlacementAffinity(BaseModel):
 class AbortOnSpec(BaseModel):
     """An exit code that immediately ends the whole run, and the outcome that the run then has."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True, defer_build=True)
+    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True, defer_build=True)
 
     exit: int = Field(ge=0, le=255, strict=True)
     """The exit code."""
@@ -112,7 +112,7 @@ class TaskPolicy(BaseModel):
     """When the result is due, counted from the start of the run. It affects only the order of ready tasks."""
     expected_duration_s: float | None = None
     """The expected run time. It affects only the order of ready tasks. If None, it is estimated from earlier runs."""
-    retry: RetryPolicy = RetryPolicy()
+    retries: RetryPolicy = RetryPolicy()
     auto_memory: RetryResourceGrowth | None = None
     """For a job with `memory: auto`, how its memory grows after it has run out, and its maximum."""
     on_lost: OnLost = "retry"

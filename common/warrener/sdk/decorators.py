@@ -117,7 +117,7 @@ class TaskFunction(Generic[P, R_co]):
         return results
 
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R_co]:
-        """Return the same task with other options, as in `load.options(retries=5, after=cleanup())(rows)`.
+        """Return the same task with other options, as in `load.options(retries=5, needs=cleanup())(rows)`.
 
         Raises:
             TypeError: If there is no such option.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class File:
-    """A file, directory or URL that a task waits for, as in `wait_for=File("incoming/{day}.csv")`.
+    """A file, directory or URL that a task waits for, as in `awaits=File("incoming/{day}.csv")`.
 
     Args:
         path: The path, which can contain placeholders for the task's arguments. A relative path also becomes an input
@@ -48,7 +48,7 @@ class File:
 
 
 class Dataset:
-    """A partition of a data set that a task waits for, as in `wait_for=Dataset("sales/{day}")`.
+    """A partition of a data set that a task waits for, as in `awaits=Dataset("sales/{day}")`.
 
     Args:
         path: The name of the data set and the partition, which can contain placeholders for the task's arguments.
@@ -77,12 +77,10 @@ class TaskOptions(TypedDict, total=False):
 
     name: str | None
     """The name of the task in a run. The default is the name of the function, or of the command's program."""
-    after: object
+    needs: object
     """The result of a task, or a list of results, to wait for without receiving the value. Only for `options`."""
-    retries: int | None
-    """The maximum number of retries after the first attempt. The default is 0."""
-    retry_delay: Duration | None
-    """The delay before the first retry, which doubles with each further one. The default is 10 seconds."""
+    retries: int | Mapping[str, Any] | None
+    """The number of retries after the first attempt, or a policy such as `{"count": 3, "delay": "1m"}`."""
     timeout: Duration | None
     """How long one attempt may run."""
     cache: bool | Duration | Mapping[str, Any] | None
@@ -129,7 +127,7 @@ class TaskOptions(TypedDict, total=False):
     """The files that the task writes. Paths can contain placeholders."""
     temporary: bool | str | Sequence[str] | None
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `True` for all."""
-    wait_for: Condition | Sequence[Condition] | None
+    awaits: Condition | Sequence[Condition] | None
     """What to wait for before the task starts: a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping."""
     produces: str | Sequence[str] | None
     """The data set partitions that the task announces when it succeeds. They can contain placeholders."""
@@ -142,11 +140,11 @@ class WorkflowOptions(TypedDict, total=False):
     """The name of the workflow. The default is the name of the function, with `-` instead of `_`."""
     schedule: str | timedelta | Mapping[str, Any] | None
     """When the deployed workflow runs: a cron expression, an interval, or the fields of `schedule` as a mapping."""
-    timezone: str | None
+    zone: str | None
     """The IANA time zone of the schedule. The default is UTC."""
     logical_date: str | None
     """The name of the parameter that receives the date, or the `datetime`, for which a run is scheduled."""
-    on_dataset: str | Sequence[str] | None
+    on: str | Sequence[str] | None
     """The data sets whose announcements start the deployed workflow. A segment such as `{day}` sets that parameter."""
     publish: str | Sequence[str] | Mapping[str, str | Sequence[str]] | None
     """The output files and directories that are delivered to `results/`, or `{"to": …, "files": …}`."""
@@ -156,5 +154,7 @@ class WorkflowOptions(TypedDict, total=False):
     """The maximum number of tasks of one run that run at the same time."""
     defaults: TaskOptions | None
     """Options for all tasks that do not set them."""
-    on_failure: str | Sequence[str] | None
-    """Whom to notify when a run fails: an email address, the URL of a webhook, or `"secret://NAME"` for such a URL."""
+    notify: str | Sequence[str] | Mapping[str, Any] | None
+    """Whom to notify when a run fails: email addresses or webhooks. `{"on": …, "to": …}` selects other events."""
+    on_failure: Literal["continue", "stop", "fail_fast"] | None
+    """What happens after a task fails: other tasks continue, no new tasks start, or all tasks are cancelled."""

@@ -126,7 +126,7 @@ class TargetProvider(ABC, AsyncCloseable):
     """The model that validates `config` in the targets file. Each job receives that section as `Job.config`."""
 
     supports_batch_options: bool = False
-    """Whether jobs may set `options` and request several nodes or tasks. `warrener admin targets check` uses this."""
+    """Whether jobs may set `target_options` and request several nodes or tasks."""
 
     is_remote: bool = False
     """Whether jobs cannot see the worker's files. If so, set `site`, and implement `TargetFileStore` in the target."""

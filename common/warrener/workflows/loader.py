@@ -530,12 +530,10 @@ def _within_workflow(path: JsonPath) -> JsonPath:
 
 
 def _is_command_argument(path: JsonPath) -> bool:
-    """Return whether a path leads to an argument or an environment variable of a job, in either form."""
+    """Return whether a path leads to an argument or an environment variable of a job."""
     match _within_workflow(path):
-        case ("tasks", _, "job", *inner) | ("tasks", _, *inner):
-            match inner:
-                case ["argv" | "args" | "env", _] | ["before" | "after", "argv", _]:
-                    return True
+        case ("tasks", _, "argv" | "args" | "env", _) | ("tasks", _, "before" | "after", "argv", _):
+            return True
     return False
 
 

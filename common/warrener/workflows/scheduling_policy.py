@@ -59,8 +59,8 @@ DEFAULT_CLASS = "default"
 """The task class of tasks that have no other class. It applies only if the policy defines it."""
 _RULE_ATTRIBUTES = ("workflow", "owner", "project")
 _BUILT_IN_CLASSES: Mapping[str, dict[str, Json]] = {
-    "urgent": {"priority": 9, "start_timeout": "1m", "retry": 0},
-    "batch": {"priority": 2, "start_timeout": "7d", "retry": {"count": 3, "delay": "30m", "backoff": 1}},
+    "urgent": {"priority": 9, "start_timeout": "1m", "retries": 0},
+    "batch": {"priority": 2, "start_timeout": "7d", "retries": {"count": 3, "delay": "30m", "backoff": 1}},
 }
 _TASK_QUEUE_PATTERN = re.compile(r"env|stage|job(\.[a-z0-9-]{1,64})?|call\.[a-z0-9-]{1,64}")
 _MAX_LOW_PRIORITY_PERCENT = 25
@@ -113,7 +113,7 @@ class TaskClassSpec(SpecModel):
     priority: Priority | None = None
     start_timeout: Duration | None = None
     deadline: Duration | None = None
-    retry: RetryPolicy | None = None
+    retries: RetryPolicy | None = None
     limits: LimitList = ()
     order: QueueOrder = "path"
     reserve: SlotReservationSpec | None = None
@@ -131,7 +131,7 @@ class TaskClassSpec(SpecModel):
     def _reject_task_specific(self) -> Self:
         if any(TEMPLATE_OPEN in use.name for use in self.limits):
             raise ValueError("the limits of a class cannot contain templates")
-        if self.retry is not None and (self.retry.grow or self.retry.change):
+        if self.retries is not None and (self.retries.grow or self.retries.change):
             raise ValueError("`grow` and `change` can be set only in the retry of a task, not in a class")
         return self
 
@@ -151,7 +151,7 @@ class TaskClassRuleSpec(SpecModel):
     """A rule that assigns a task class and a priority to matching runs, unless they specify their own."""
 
     when: Annotated[str, AfterValidator(_validate_rule_condition)]
-    task_class: ClassName = Field(default="", alias="class")
+    task_class: ClassName = ""
     priority: Priority | None = None
 
 
@@ -304,7 +304,7 @@ def _validate_rules(policy: SchedulingPolicy) -> Iterator[ValidationProblem]:
     for n, rule in enumerate(policy.rules):
         if rule.task_class and rule.task_class not in policy.classes:
             yield ValidationProblem(
-                ("rules", n, "class"), f"there is no class '{rule.task_class}'", rule.task_class, policy.classes
+                ("rules", n, "task_class"), f"there is no class '{rule.task_class}'", rule.task_class, policy.classes
             )
         if not rule.task_class and rule.priority is None:
             yield ValidationProblem(("rules", n), "the rule has no effect; give it a class or a priority")
@@ -374,13 +374,13 @@ def _check_limit_projects(plan: RunPlan) -> None:
 def _get_class_error(name: str, run: RunAttributes, scheduling_policy: SchedulingPolicy) -> str | None:
     if name not in scheduling_policy.classes:
         return (
-            f"class: there is no class '{name}'; "
+            f"task_class: there is no class '{name}'; "
             f"available classes: {', '.join(scheduling_policy.classes)}{suggest_name(name, scheduling_policy.classes)}"
         )
     allow, is_inherited = scheduling_policy.classes[name].allow, run.is_child and run.task_class
     if allow is None or is_inherited or run.owner in allow.owners or run.project in allow.projects:
         return None
-    return f"class: {run.owner} may not use the class {name}; an admin can add the owner or the project to its `allow`"
+    return f"task_class: {run.owner} may not use the class {name}; an admin can add the owner or project to its `allow`"
 
 
 def _get_class_overrides(
@@ -441,7 +441,7 @@ def _get_class_retry(
 ) -> dict[str, Any]:
     """Return the retry settings that a task gets from its task class, as updates to the task's policy.
 
-    A `retry` that is written in the workflow always takes precedence.
+    A `retries` that is written in the workflow always takes precedence.
 
     Args:
         task: The task as its workflow defines it.
@@ -452,8 +452,12 @@ def _get_class_retry(
     """
     retry_class = None if run.retry_class is None else run.retry_class or task.policy.task_class
     if task.kind is TaskKind.WORKFLOW:  # The child run inherits the class.
-        return {"retry_class": "" if "retry" in task.explicit_fields else retry_class}
+        return {"retry_class": "" if "retries" in task.explicit_fields else retry_class}
     retry = scheduling_policy.classes.get(
         name if retry_class is None else retry_class or rule.task_class or DEFAULT_CLASS, _EMPTY_CLASS
-    ).retry
-    return {} if retry is None or "retry" in task.explicit_fields or task.kind in WORKERLESS_KINDS else {"retry": retry}
+    ).retries
+    return (
+        {}
+        if retry is None or "retries" in task.explicit_fields or task.kind in WORKERLESS_KINDS
+        else {"retries": retry}
+    )

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, UnreadableFileError
-from warrener.workflows.spec.job_forms import is_short_form
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 _INCLUDE_PATTERN = re.compile(r"\s*(?:-(?P<short>[rc])|--(?P<long>requirement|constraint))[ =]*(?:file:)?(?P<name>\S+)")
@@ -49,10 +48,9 @@ class SoftwareFileInliner:
         return result
 
     def _inline_task(self, task: dict[str, Json], path: JsonPath = ()) -> Json:
-        section = "job" if "job" in task else "env"
-        if section not in task or is_short_form(task):
+        if "environment" not in task:
             return self._inline_fields(task, path)
-        return {**task, section: self._inline_fields(task[section], (*path, section))}
+        return {**task, "environment": self._inline_fields(task["environment"], (*path, "environment"))}
 
     def _inline_fields(self, fields: Json, path: JsonPath) -> Json:
         for name, read in (("pip", self._read_pip), ("conda", self._read_conda), ("container", self._locate_image)):

@@ -35,8 +35,8 @@ from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.planning.unresolved_spec import render_spec
 from warrener.workflows.spec.directory import get_glob_path, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import is_glob, to_star_pattern
-from warrener.workflows.spec.job_forms import flatten_files, get_job_section, list_file_locations, list_paths
-from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
+from warrener.workflows.spec.job_files import flatten_files, list_file_locations, list_paths
+from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec, is_job
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.filters import TemplateCostBudget
 
@@ -148,7 +148,7 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
         body for body in (definition, *(inner.values() if isinstance(inner, dict) else ())) if isinstance(body, dict)
     ]
     tasks = [task for body in bodies if isinstance(body.get("tasks"), dict) for task in body["tasks"].values()]
-    jobs = {repr(job): job for job in map(get_job_section, tasks) if job is not None}.values()
+    jobs = {repr(task | {"needs": None}): task for task in tasks if isinstance(task, dict) and is_job(task)}.values()
     words = {word for job in jobs for word in iter_mentioned_paths(job)}
     maps = (task.get("for_each") for task in tasks if isinstance(task, dict))
     lists = (for_each.get("over") if isinstance(for_each, dict) else for_each for for_each in maps)
@@ -401,7 +401,7 @@ class _KnownRun:
             if task.kind is not TaskKind.JOB or not task.spec.get("inputs"):
                 continue
             produced = task.spec.get("produced", ())
-            written = flatten_files(get_job_section(self._definition.definition["tasks"][task.name]) or {})
+            written = flatten_files(self._definition.definition["tasks"][task.name])
             for location, text in zip(list_file_locations(written, "inputs"), task.spec["inputs"], strict=True):
                 for item in [] if text in produced else self.list_items(task.n) if TEMPLATE_OPEN in text else [{}]:
                     self._parser.eval_budget = TemplateCostBudget()

@@ -4,8 +4,8 @@ Users only refer to targets and applications by name.
 
     targets:
       hpc:
-        defaults: {memory: 2GiB, time: 1h}
-        max: {cpus: 128, memory: 500GiB, time: 2d}
+        defaults: {memory: 2GiB, timeout: 1h}
+        max: {cpus: 128, memory: 500GiB, timeout: 2d}
         options: {partition: [batch, gpu]}                # jobs may choose only these values
         init: [source /etc/profile.d/modules.sh]
       cloud:
@@ -62,7 +62,7 @@ from warrener.core.validation_messages import (
     sort_problems,
 )
 from warrener.plugins import PluginError
-from warrener.scheduling.retries import format_duration
+from warrener.scheduling.retries import PositiveDuration, format_duration
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.targets.shell_setup import validate_module_name
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -133,6 +133,13 @@ def _validate_option_choices(value: dict[str, tuple[str, ...]]) -> dict[str, tup
 SingleLine = Annotated[str, AfterValidator(_validate_line)]
 
 
+class TargetResourcesSpec(ResourcesSpec):
+    """The default or the maximum request of a job on a target."""
+
+    timeout: PositiveDuration | None = None
+    """How long one attempt may run."""
+
+
 class TargetSpec(SpecModel):
     """The defaults, limits and accounts of one target, such as a cluster, as written in the targets file."""
 
@@ -140,9 +147,9 @@ class TargetSpec(SpecModel):
     """The name of the target's plug-in. It is needed only for `config`, because the workers' settings select it."""
     config: dict[str, Any] = Field(default={})
     """The settings that the plug-in defines."""
-    defaults: ResourcesSpec = ResourcesSpec()
+    defaults: TargetResourcesSpec = TargetResourcesSpec()
     """The resources of a job that does not request any."""
-    max: ResourcesSpec = ResourcesSpec()
+    max: TargetResourcesSpec = TargetResourcesSpec()
     options: Annotated[dict[str, tuple[str, ...]], AfterValidator(_validate_option_choices)] = Field(default={})
     """The batch system options that a job may set, each with its allowed values."""
     init: tuple[SingleLine, ...] = Field(default=(), max_length=20)
@@ -162,7 +169,7 @@ class TargetSpec(SpecModel):
 
     @model_validator(mode="after")
     def _validate_defaults(self) -> TargetSpec:
-        for name in ("memory", "disk", "time"):
+        for name in ("memory", "disk", "timeout"):
             maximum, default = getattr(self.max, name), getattr(self.defaults, name)
             if maximum is not None and default is None:
                 raise ValueError(
@@ -176,25 +183,25 @@ class TargetSpec(SpecModel):
 
     @cached_property
     def default_resources(self) -> dict[str, float]:
-        """The default resources except time. If CPUs or GPUs are limited, they default to one core and no GPU."""
+        """The default resources except the timeout. Limited CPUs and GPUs default to one core and no GPU."""
         bounded = {"cpus": 1, "gpus": 0}
         implicit = {name: value for name, value in bounded.items() if getattr(self.max, name) is not None}
         return implicit | get_resource_amounts(self.defaults)
 
     @cached_property
     def max_resources(self) -> dict[str, float]:
-        """The resource limits except time. A job gets at most one node unless administrators allow more."""
+        """The resource limits except the timeout. A job gets at most one node unless administrators allow more."""
         return {"nodes": 1} | get_resource_amounts(self.max)
 
     @property
     def max_time_s(self) -> float | None:
         """The maximum run time of a job, or None if it is unlimited."""
-        return None if self.max.time is None else self.max.time.total_seconds()
+        return None if self.max.timeout is None else self.max.timeout.total_seconds()
 
 
 def get_resource_amounts(resources: ResourcesSpec) -> dict[str, float]:
-    """Return the resources that are set, except time."""
-    return resources.model_dump(exclude_none=True, exclude={"time"})
+    """Return the resources that are set, except the timeout."""
+    return resources.model_dump(exclude_none=True, exclude={"timeout"})
 
 
 class InstalledApplicationSpec(SpecModel):
@@ -525,7 +532,7 @@ def _apply_to_env_task(task: TaskPlan, owner: str, targets_config: TargetsConfig
 def _requires_targets_config(task: TaskPlan) -> bool:
     """Return whether a job uses a field that only a targets file can resolve."""
     raw_spec = task.spec.get("template", task.spec)
-    return "application" in raw_spec or "options" in raw_spec
+    return "application" in raw_spec or "target_options" in raw_spec
 
 
 @dataclass(slots=True)
@@ -620,7 +627,7 @@ def _resolve_target_settings(
         config=target.config,
     )
     problems.extend(
-        _validate_options(parse_batch_options(raw_spec.get("options") or {}), name, target, targets_config, path)
+        _validate_options(parse_batch_options(raw_spec.get("target_options") or {}), name, target, targets_config, path)
     )
     problems.extend(validate_resource_limits(_get_constant_resources(raw_spec.get("resources")), settings, path))
     problems.extend(_validate_growth_limits(task, name, target))
@@ -636,7 +643,7 @@ def _validate_options(
     options: Mapping[str, str], name: str, target: TargetSpec, targets_config: TargetsConfig, path: JsonPath
 ) -> Iterator[ValidationProblem]:
     for option, value in options.items():
-        option_path, allowed = (*path, "options", option), target.options.get(option)
+        option_path, allowed = (*path, "target_options", option), target.options.get(option)
         if allowed is None:
             if targets_config.allow_any_options:
                 continue
@@ -672,34 +679,34 @@ def _get_constant_resources(resources: Json) -> dict[str, float]:
 
 
 def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> Iterator[ValidationProblem]:
-    """Yield a problem if a job's timeout, or a value to which `retry.grow` raises it or its memory, is too high.
+    """Yield a problem if a job's timeout, or a value to which `retries.grow` raises it or its memory, is too high.
 
     The limits are those of the job's target.
     """
-    path, grow, limits = ("tasks", task.name), task.policy.retry.grow, target.max
+    path, grow, limits = ("tasks", task.name), task.policy.retries.grow, target.max
     max_time_s = target.max_time_s or math.inf
     if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
         message = f"{format_duration(timeout_s)} exceeds the time limit on {name}: {format_duration(max_time_s)}"
         yield ValidationProblem((*path, "timeout"), message)
     if _get_last_step(grow.timeout if grow else None) > max_time_s:
         message = f"the last step exceeds the time limit on {name}: {format_duration(max_time_s)}"
-        yield ValidationProblem((*path, "retry", "grow", "timeout"), message)
+        yield ValidationProblem((*path, "retries", "grow", "timeout"), message)
     if limits.memory is not None and _get_last_step(grow.memory if grow else None) > limits.memory:
         message = f"the last step exceeds the maximum per job on {name}: {format_binary_size(limits.memory)}"
-        yield ValidationProblem((*path, "retry", "grow", "memory"), message)
+        yield ValidationProblem((*path, "retries", "grow", "memory"), message)
 
 
 def _get_max_timeout_s(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> float:
     """Return the longest timeout that a job can reach on a target as retries increase it, or 0 if it has no timeout."""
     policy = _apply_target_policy(policy, target, extra_s)
-    first_s, grow = policy.timeout_s or 0.0, policy.retry.grow
+    first_s, grow = policy.timeout_s or 0.0, policy.retries.grow
     if grow is None or grow.timeout is None or grow.max.timeout is None:
         return first_s
     return max(first_s, min(_get_last_step(grow.timeout) or math.inf, grow.max.timeout.total_seconds()))
 
 
 def _get_last_step(steps: float | tuple[float, ...] | None) -> float:
-    """Return the last value of a `retry.grow` setting that lists explicit values, and otherwise 0.
+    """Return the last value of a `retries.grow` setting that lists explicit values, and otherwise 0.
 
     A setting that is a factor needs no check, because its result is capped at the target's limit.
     """
@@ -707,20 +714,20 @@ def _get_last_step(steps: float | tuple[float, ...] | None) -> float:
 
 
 def _apply_target_policy(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> TaskPolicy:
-    """Return a job's policy with the target's default timeout, and with `retry.grow` capped at the target's limits."""
+    """Return a job's policy with the target's default timeout, and `retries.grow` capped at the target's limits."""
     changed: dict[str, object] = {}
-    if policy.timeout_s is None and target.defaults.time is not None:
-        changed["timeout_s"] = target.defaults.time.total_seconds()
-    grow, limits = policy.retry.grow, target.max
-    if grow is not None and (limits.memory or limits.time):
+    if policy.timeout_s is None and target.defaults.timeout is not None:
+        changed["timeout_s"] = target.defaults.timeout.total_seconds()
+    grow, limits = policy.retries.grow, target.max
+    if grow is not None and (limits.memory or limits.timeout):
         # Subtract the extra time that `after` and `checkpoint` need.
-        time = limits.time and limits.time - timedelta(seconds=extra_s)
+        time = limits.timeout and limits.timeout - timedelta(seconds=extra_s)
         bounds = {
             "memory": min(filter(None, (grow.max.memory, limits.memory)), default=None),
             "timeout": min(filter(None, (grow.max.timeout, time)), default=None),
         }
         bounded = grow.model_copy(update={"max": grow.max.model_copy(update=bounds)})
-        changed["retry"] = policy.retry.model_copy(update={"grow": bounded})
+        changed["retries"] = policy.retries.model_copy(update={"grow": bounded})
     if (auto := policy.auto_memory) is not None and limits.memory:
         maximum = auto.max.model_copy(update={"memory": min(auto.max.memory or limits.memory, limits.memory)})
         changed["auto_memory"] = auto.model_copy(update={"max": maximum})

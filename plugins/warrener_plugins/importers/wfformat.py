@@ -218,7 +218,7 @@ def build_replay_workflow(
     )
     for task in execution.tasks:
         seconds = round(task.duration_s * time_scale, 6)
-        spec = {"job": {"argv": ["sleep", f"{seconds:f}"]}} if real else _build_wait_call(seconds)
+        spec = {"argv": ["sleep", f"{seconds:f}"]} if real else _build_wait_call(seconds)
         needs = [names[need] for need in task.needs]
         description = None if names[task.id] == task.id else task.id
         workflow.task(names[task.id], needs=needs, expected_duration=seconds, description=description, **spec)

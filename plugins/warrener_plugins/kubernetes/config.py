@@ -36,7 +36,7 @@ class PodConfig(TargetTypeConfig):
     node_selector: dict[str, str] = Field(default={})
     """The labels that a node must have. A task can add labels, but cannot change these."""
     option_labels: dict[str, str] = Field(default={"gpu": "nvidia.com/gpu.product"})
-    """For each entry that tasks may have in `options`, the node label that must have its value."""
+    """For each entry that tasks may have in `target_options`, the node label that must have its value."""
     tolerations: tuple[dict[str, Any], ...] = ()
     affinity: dict[str, Any] = Field(default={})
     priority_class: str = ""

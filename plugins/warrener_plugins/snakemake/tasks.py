@@ -79,15 +79,14 @@ def build_task(argv: Sequence[str], rule: str, cpus: int | None, resources: Mapp
     if "mem_mb" in given and options.keys().isdisjoint({"mem-per-cpu", "mem-per-gpu"}):
         # Snakemake's Slurm executor also reads the number as MiB.
         request["memory"] = f"{max(given['mem_mb'], _MIN_MEMORY_MIB)}MiB"
-    if "runtime" in given:
-        request["time"] = f"{given['runtime']}m"
     return {
         "argv": [re.sub(r"\{(?=[{%#])", "{{ '{' }}", word) for word in argv],
         "group": rule[:_MAX_STEM_CHARS],
         "resources": request,
-        "options": options,
+        "target_options": options,
+        **({"timeout": f"{given['runtime']}m"} if "runtime" in given else {}),
         "cache": False,
-        "retry": 0,  # Snakemake retries, because a job's resources can depend on its attempt.
+        "retries": 0,  # Snakemake retries, because a job's resources can depend on its attempt.
     }
 
 

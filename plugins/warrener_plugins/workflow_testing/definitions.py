@@ -14,13 +14,13 @@ from typing import Any
 from warrener.client.tracing.task_fields import map_leaves
 from warrener.core.json_utils import dump_json
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.workflows.spec.job_forms import to_long_form
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
+from warrener.workflows.spec.task_kinds import is_job
 
 STUB_APP = "test-stubs"
-_INSTALLATION_FIELDS = frozenset({"site", "class", "limits", "requires", "prefer", "spread", "together"})
+_INSTALLATION_FIELDS = frozenset({"site", "task_class", "limits", "requires", "prefer", "spread", "together"})
 """These fields refer to the hosts and the configuration of a real installation."""
-_DEPLOYMENT_FIELDS = frozenset({"notify", "site", "class"})
+_DEPLOYMENT_FIELDS = frozenset({"notify", "site", "task_class"})
 _TEMPLATE_PATTERN = re.compile(r"\{\{[^{}]*\}\}")
 
 Fields = dict[str, Any]
@@ -50,27 +50,27 @@ def adapt_definition(definition: Mapping[str, Any], stubbed: Collection[str], pu
 
 def _adapt_workflow(body: Mapping[str, Any], stubbed: Collection[str], published: Path) -> Fields:
     fields = _without(body, _DEPLOYMENT_FIELDS)
-    originals = {name: to_long_form(task) for name, task in body["tasks"].items()}
-    tasks = {name: _adapt_task(task, is_stubbed=name in stubbed) for name, task in originals.items()}
+    tasks = {name: _adapt_task(task, is_stubbed=name in stubbed) for name, task in body["tasks"].items()}
     if stubbed and (awaits := fields.pop("awaits", None)):
         for name, task in tasks.items():
             if not (name in stubbed or name in body.get("finally", ()) or task.get("needs") or task.get("cleanup")):
                 task["awaits"] = [*ensure_list(task.get("awaits") or []), *ensure_list(awaits)]
     defaults = _without(body.get("defaults", {}), _INSTALLATION_FIELDS)
-    fields |= {"tasks": tasks, "defaults": {**defaults, "retry": _adapt_retry(defaults.get("retry")), "cache": False}}
+    fields |= {
+        "tasks": tasks,
+        "defaults": {**defaults, "retries": _adapt_retry(defaults.get("retries")), "cache": False},
+    }
     if (publish := body.get("publish")) is not None:
         fields["publish"] = {**(publish if isinstance(publish, dict) else {"files": publish}), "to": str(published)}
     return fields
 
 
 def _adapt_task(original: Fields, *, is_stubbed: bool) -> Fields:
-    task = _without(original, {*_INSTALLATION_FIELDS, "delay"})
-    if "retry" in task:
-        task["retry"] = _adapt_retry(task["retry"])
+    task = _without(original, {*_INSTALLATION_FIELDS, "delay", "target", "target_options"})
+    if "retries" in task:
+        task["retries"] = _adapt_retry(task["retries"])
     if isinstance(task.get("repeat"), dict):
         task["repeat"] = _without(task["repeat"], {"delay"})
-    if "job" in task:
-        task["job"] = _without(task["job"], {"target", "options"})
     if "external" in task:
         task = _convert_to_call(_without(task, {"external", "defer"}), task["external"].get("args"))
     elif "call" in task:
@@ -83,15 +83,16 @@ def _adapt_stubbed_task(original: Fields) -> Fields:
     if "awaits" in original:
         task = map_leaves(task, _remove_awaited)
     if "workflow" in task:
-        retry = {"retry": _without(task["retry"], {"child"})} if "retry" in task else {}
+        retry = {"retries": _without(task["retries"], {"child"})} if "retries" in task else {}
         return _convert_to_call(_without(task, {"workflow", "params"}) | retry, task.get("params"))
-    if "job" in task:
-        job = task["job"] = task["job"] | dict.fromkeys(SOFTWARE_FIELDS, False)
-        if "application" in job:
-            job["argv"] = [job.pop("application"), *ensure_list(job.pop("args", []))]
+    if is_job(task):
+        task |= dict.fromkeys(SOFTWARE_FIELDS, False)
+        if "application" in task:
+            task["argv"] = [task.pop("application"), *ensure_list(task.pop("args", []))]
         if "resources." not in dump_json(task):  # No worker here may have the GPUs or the nodes.
-            job.pop("resources", None)
-    return task if task.keys() & {"job", "stage", "call"} else _convert_to_call(task, None)
+            task.pop("resources", None)
+        return task
+    return task if task.keys() & {"stage", "call"} else _convert_to_call(task, None)
 
 
 def _remove_awaited(value: Any) -> Any:

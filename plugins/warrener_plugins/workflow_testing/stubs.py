@@ -35,7 +35,6 @@ from warrener.sdk.values import to_parameter
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import resolve_inputs
-from warrener.workflows.spec.job_forms import to_long_form
 from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
 from warrener_plugins.workflow_testing.definitions import iter_workflows
 from warrener_plugins.workflow_testing.models import Command, Files
@@ -72,9 +71,7 @@ class Stubs:
     ) -> None:
         self.functions, self._workflow, self._context = functions, definition["workflow"], contextvars.copy_context()
         self._tasks = {
-            prefix + name: to_long_form(task)
-            for prefix, body in iter_workflows(definition)
-            for name, task in body["tasks"].items()
+            prefix + name: task for prefix, body in iter_workflows(definition) for name, task in body["tasks"].items()
         }
         self.calls: dict[tuple[str, str], list[Any]] = defaultdict(list)
         self.errors: dict[tuple[str, str], BaseException] = {}
@@ -103,7 +100,7 @@ class Stubs:
         task = self._tasks.get(name := get_map_name(key))
         if task is None and not any(other.get("generates_tasks") for other in self._tasks.values()):
             raise self._build_unknown_error(name, [*self._tasks])
-        if task is not None and task.keys() & {"switch", "env"}:
+        if task is not None and task.keys() & {"switch", "environment"}:
             raise ValueError(f"stubs: {name} is a switch or an environment; stub the tasks around it instead")
         if task is not None and "workflow" in task and name != key:
             raise ValueError(f"stubs: {key} runs a sub-workflow; stub all of {name}, or {task['workflow']}/TASK")
@@ -120,7 +117,7 @@ class Stubs:
 
     def is_function(self, name: str) -> bool:
         """Return whether a task or an item, named as for a stub, is a function job."""
-        return "function" in self._tasks.get(get_map_name(name), {}).get("job", ())
+        return "function" in self._tasks.get(get_map_name(name), {})
 
     def get_prefix(self, workflow: str) -> str:
         """Return the prefix that the tasks of a workflow have in the names of stubs."""

@@ -15,7 +15,7 @@ from warrener.workflows.spec.task import get_limit_family
 from warrener.workflows.targets_config import parse_targets_config, validate_jobs
 from warrener_services.cli.formatting.terminal import print_stderr
 
-_TARGET_FIELDS = ("target", "application", "options")
+_TARGET_FIELDS = ("target", "application", "target_options")
 
 
 def find_unknown_references(definition: WorkflowDefinition) -> Iterator[ValidationProblem]:

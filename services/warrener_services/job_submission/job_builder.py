@@ -138,7 +138,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         checkpoint=_build_checkpoint_config(spec),
         resources=spec.resources.to_resources(),
         has_auto_memory=dispatch.has_auto_memory,
-        options=spec.options,
+        options=spec.target_options,
         config=spec.setup.config if spec.setup else {},
         name=f"{dispatch.workflow}.{dispatch.task_name}",
     )

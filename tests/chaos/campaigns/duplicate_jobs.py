@@ -162,7 +162,7 @@ class _SubmissionFaultCampaign(FailoverCampaign):
         await self.wait_for_standby(site)
         earlier = set(site_dir.glob("batches/wr*"))
         job = {"target": worker_group.get_worker_name(site)}
-        run = await self.submit(client, {f"t{n}": {"job": self.make_job("sleep 1;") | job} for n in range(2)})
+        run = await self.submit(client, {f"t{n}": self.make_job("sleep 1;") | job for n in range(2)})
         moment = self.rng.choice((f"attempts/{run}-*", "batches/wr*", f"attempts/{run}-*/owner"))
         await wait_until(lambda: set(site_dir.glob(moment)) - earlier, timeout_s=_END_TIMEOUT_S)
         await asyncio.sleep(self.rng.choice((0.0, self.rng.uniform(0, 0.3))))

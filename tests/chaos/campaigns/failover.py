@@ -173,7 +173,7 @@ class FailoverCampaign(SubmittingCampaign):
 
     def make_tasks(self) -> dict[str, Any]:
         """Return the tasks of the next run."""
-        return {f"t{n}": {"job": self.make_job()} for n in range(self.rng.randint(1, 4))}
+        return {f"t{n}": self.make_job() for n in range(self.rng.randint(1, 4))}
 
     def make_job(self, work: str = "") -> dict[str, Any]:
         length_s = self.rng.choice((0.0, 1.0, self.rng.uniform(0, 12)))

@@ -69,7 +69,7 @@ async def inject_hostile_jobs(campaign: Campaign) -> None:
             for number, name in enumerate(jobs):
                 trial = campaign.begin_trial(name, "jobs")
                 job = {"shell": JOBS[name], "env": {"FOUND": str(marks / str(number))}}
-                workflow = {"workflow": "hostile", "tasks": {"a": {"job": job, "timeout": "20s"}}}
+                workflow = {"workflow": "hostile", "tasks": {"a": {**job, "timeout": "20s"}}}
                 await load_clients["gateway"].submit(workflow, RunSubmission(key=f"hostile-{number}"))
                 started_s = now_s()
                 for kind in ("job", "call"):

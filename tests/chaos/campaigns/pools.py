@@ -39,7 +39,7 @@ _WORKER_MODULES = {"job": "warrener_services.job_submission", "call": "tests.sup
 _WORKFLOW = {
     "workflow": "pools",
     "tasks": {
-        "job": {"job": {"argv": ["sleep", "1"]}},
+        "job": {"argv": ["sleep", "1"]},
         "call": {"call": {"function": "load.plain", "args": {"n": 1, "seconds": 1}}},
     },
 }

@@ -57,10 +57,11 @@ class _RemoteSiteCampaign(FailoverCampaign):
 
     def make_tasks(self) -> dict[str, Any]:
         return {
-            "make": {"job": {**self.make_job(_PRODUCE_SCRIPT), "outputs": _FILES}, "retry": _RETRY},
+            "make": {**self.make_job(_PRODUCE_SCRIPT), "outputs": _FILES, "retries": _RETRY},
             "check": {
-                "job": {**self.make_job(_VERIFY_SCRIPT), "inputs": _FILES},
-                "retry": _RETRY,
+                **self.make_job(_VERIFY_SCRIPT),
+                "inputs": _FILES,
+                "retries": _RETRY,
                 "needs": ["make"],
             },
         }
@@ -125,7 +126,7 @@ class _RemoteSiteCampaign(FailoverCampaign):
         storage, tasks = shlex.quote(str(self.group.remote_dir / "remote-files")), self.make_tasks()
         command = _DAMAGE_COMMANDS[len(self.damaged_runs) % len(_DAMAGE_COMMANDS)]
         job = self.make_job(f"for file in {storage}/$(head -c 64 sum)/*; do {command} || exit; done;")
-        tasks["damage"] = {"job": {**job, "inputs": ["sum"]}, "retry": _RETRY, "needs": ["make"]}
+        tasks["damage"] = {**job, "inputs": ["sum"], "retries": _RETRY, "needs": ["make"]}
         tasks["check"]["needs"] = ["make", "damage"]
         async with self.group.make_client() as client:
             self.damaged_runs.append(await self.submit(client, tasks, expected="failed"))

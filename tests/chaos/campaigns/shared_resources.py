@@ -37,7 +37,7 @@ _SETTINGS = {
     "WARRENER_SLOTS": "4",
 }
 _SCHEDULING_POLICY: dict[str, Any] = {
-    "classes": {"urgent": {"start_timeout": "1h", "reserve": {"job": 1, "strict": True}}, "batch": {"retry": 0}},
+    "classes": {"urgent": {"start_timeout": "1h", "reserve": {"job": 1, "strict": True}}, "batch": {"retries": 0}},
     "shares": {"weights": {"ada": 3, "bob": 2}},
     "quotas": {"eve": {"max_running": 3}},
     "starvation_timeout": "5s",
@@ -84,7 +84,7 @@ class _SharedResourceCampaign(SubmittingCampaign):
 
     async def _submit_one(self, client: AsyncClient) -> None:
         rng = self.rng
-        top: dict[str, Any] = {"class": rng.choice(("urgent", "batch", "batch"))}
+        top: dict[str, Any] = {"task_class": rng.choice(("urgent", "batch", "batch"))}
         match rng.choice(("limits", "kept", "gpus", "key")):
             case "limits":
                 both = ["tape", {"name": "seat", "units": 3}]
@@ -111,7 +111,7 @@ class _SharedResourceCampaign(SubmittingCampaign):
             f'{SHELL_PREAMBLE} cd "$LOCKS" && {locked} && echo "$WARRENER_ATTEMPT" > "$WARRENER_OUTPUT" && note end'
         )
         env = {"HISTORY": str(self.history.path), "LOCKS": str(self.history.path.parent)}
-        return {"job": {"shell": script, "env": env, **({"resources": {"gpus": gpus}} if gpus else {})}, **fields}
+        return {"shell": script, "env": env, **({"resources": {"gpus": gpus}} if gpus else {}), **fields}
 
 
 async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignReport:

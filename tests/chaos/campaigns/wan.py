@@ -60,7 +60,7 @@ class _WanCampaign(SubmittingCampaign):
         (code / "job.sh").write_text(_SCRIPT)
         package = build_package(code)
         await client.upload_package(package)
-        tasks = {"work": {"job": {"shell": "sh job.sh", "env": {"HISTORY": str(self.history.path)}}}}
+        tasks = {"work": {"shell": "sh job.sh", "env": {"HISTORY": str(self.history.path)}}}
         while not stop.is_set():
             self.history.poll()
             while self.key_count < len({entry["run"] for entry in self.history.starts}) + 2 * _SLOTS:

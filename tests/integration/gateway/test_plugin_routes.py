@@ -29,7 +29,7 @@ async def test_plugin_route_is_served_despite_broken_plugin(
     register_documented_plugin(monkeypatch, "REST routes")
     register_plugin(monkeypatch, "warrener.routes", "broken", "no_such_module:router")
     async with run_gateway(settings) as client, make_http_client(settings) as http:
-        run = await client.submit({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}, owner="ada")
+        run = await client.submit({"workflow": "w", "tasks": {"a": {"argv": ["true"]}}}, owner="ada")
         assert (await http.get(f"/api/v1/runs/{run.id}/owner")).json() == {"owner": "ada"}
 
 

@@ -124,15 +124,15 @@ async def test_batch_is_accepted_atomically(client: AsyncClient) -> None:
 
 
 async def test_all_workflow_problems_are_reported(client: AsyncClient) -> None:
-    wrong = {"workflow": "plots", "tasks": {"a": {"need": []}, "b": {"job": {"argv": "x"}}}}
+    wrong = {"workflow": "plots", "tasks": {"a": {"need": []}, "b": {"argv": "x"}}}
     with pytest.raises(InvalidWorkflowError) as caught:
         await client.submit(wrong, owner="ada")
     assert any("unknown field 'need'; did you mean 'needs'?" in problem for problem in caught.value.problems)
-    assert any("tasks.b.job.argv" in problem for problem in caught.value.problems)
+    assert any("tasks.b.argv" in problem for problem in caught.value.problems)
 
 
 async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.AsyncClient) -> None:
-    text = "workflow: hello\ntasks:\n  a:\n    job: {argv: [echo]}\n"
+    text = "workflow: hello\ntasks:\n  a:\n    argv: [echo]\n"
     assert (await raw.post("/api/v1/runs", json={"workflow": text})).status_code == 202
     answer = await raw.post("/api/v1/runs", json={"workflow": text.replace("argv", "arg")})
     assert answer.status_code == 422

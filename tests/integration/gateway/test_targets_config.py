@@ -17,7 +17,7 @@ FILE: dict[str, Any] = {
 
 
 def workflow(**job: Any) -> dict[str, Any]:
-    return {"workflow": "w", "tasks": {"t": {"job": job}}}
+    return {"workflow": "w", "tasks": {"t": job}}
 
 
 async def test_targets_file_is_versioned(client: AsyncClient) -> None:
@@ -43,7 +43,7 @@ async def test_submission_is_validated_against_targets_file(client: AsyncClient,
     more = {"description": "x" * 1_100_000} if long else {}  # Large workflows are validated in a subprocess.
     await client.submit({**workflow(argv=["a"], target="hcp"), **more})
     await client.apply_targets(FILE, after=0)
-    with pytest.raises(InvalidWorkflowError, match=r"tasks.t.job.target: there is no target 'hcp'.*did you mean 'hpc'"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.t.target: there is no target 'hcp'.*did you mean 'hpc'"):
         await client.submit({**workflow(argv=["a"], target="hcp"), **more})
     with pytest.raises(InvalidWorkflowError, match="there is no application 'sin'"):
         await client.submit({**workflow(application="sin", target="hpc"), **more})

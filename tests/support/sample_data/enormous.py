@@ -55,7 +55,7 @@ def build_large_workflow(task_count: int, shape: Shape) -> dict[str, Any]:
 
     def job(command: str, *needs: str) -> dict[str, Any]:
         # The tasks of a stage have the same command, because the planner then has to validate only one of them.
-        return {"needs": list(needs), "job": {"argv": command.split(), "target": "hpc"}}
+        return {"needs": list(needs), "argv": command.split(), "target": "hpc"}
 
     tasks = {"prepare": job("prepare")}
     if shape == "map":
@@ -70,7 +70,7 @@ def build_large_workflow(task_count: int, shape: Shape) -> dict[str, Any]:
         tasks["fit"] = job("fit", *(f"compare-{n}" for n in pairs))
         tasks |= {f"correct-{n}": job("correct", "fit", f"project-{n}") for n in range(width)}
         tasks["mosaic"] = job("mosaic", *(f"correct-{n}" for n in range(width)))
-    return {"workflow": f"sky-survey-{shape}", "defaults": {"retry": 1}, "tasks": tasks}
+    return {"workflow": f"sky-survey-{shape}", "defaults": {"retries": 1}, "tasks": tasks}
 
 
 async def write_large_run(

@@ -53,7 +53,7 @@ def _build_workflow() -> dict[str, Any]:
             | {"produces": [{"dataset": "hostile/part", "uri": SCRIPT_URL, "digest": SHORT_TEXT}]},
             "each": echo("{{ item }}") | {"for_each": {"over": "params.names", "key": "item"}},
             "fail-each": echo("{{ item }}", fail=True) | {"for_each": {"over": ITEM_KEYS[:2], "key": "item"}},
-            "raise": echo("{{ params.log }}", fail=True) | {"retry": {"count": 1, "delay": "10ms"}},
+            "raise": echo("{{ params.log }}", fail=True) | {"retries": {"count": 1, "delay": "10ms"}},
             "write": {
                 "outputs": ["out/"],
                 "env": {"TEXT": "{{ params.text }}", "NAME": "\"'><x-hostile data-hostile> #?%.html"},

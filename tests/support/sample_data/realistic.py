@@ -78,7 +78,10 @@ class _Builder:
         await client.set_limit("copernicus-api", 4, rate="60/m", reason="The archive's terms of use.", by="kenji")
         policy = {"shares": {"by": "owner", "weights": {"ada": 3, "grace": 2, "kenji": 2}, "half_life": "1d"}}
         await client.apply_scheduling_policy(policy, after=0)
-        cluster = {"max": {"cpus": 128, "memory": "500GiB", "time": "2d"}, "defaults": {"memory": "2GiB", "time": "1h"}}
+        cluster = {
+            "max": {"cpus": 128, "memory": "500GiB", "timeout": "2d"},
+            "defaults": {"memory": "2GiB", "timeout": "1h"},
+        }
         applications = {"gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}}}
         await client.apply_targets({"targets": {"hpc": cluster}, "applications": applications}, after=0)
         first_version = read_workflow("daily-sales") | {"version": "1.7"}

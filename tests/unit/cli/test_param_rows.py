@@ -20,7 +20,7 @@ PARAMS = WorkflowDefinition.parse(
             "day": {"type": "string"}, "n": 1, "rate": 0.5, "deep": False, "sizes": [1], "any": None,
             "table": {"type": "url", "required": False},
         },
-        "tasks": {"plot": {"job": {"argv": ["plot"]}}},
+        "tasks": {"plot": {"argv": ["plot"]}},
     }
 ).params  # fmt: skip
 

@@ -19,7 +19,7 @@ DEFINITION = WorkflowDefinition.parse(
     {
         "workflow": "plots",
         "params": {"day": {"type": "string"}, "n": {"type": "integer"}, "sizes": [1], "deep": True},
-        "tasks": {"plot": {"job": {"argv": ["plot"]}}},
+        "tasks": {"plot": {"argv": ["plot"]}},
     }
 )
 

@@ -44,7 +44,7 @@ def test_schedule_from_other_project_fires_at_intended_times(case: dict[str, Any
 
 def test_preview_uses_time_zone_of_file_and_includes_end_date(tmp_path: Path) -> None:
     file = tmp_path / "w.yaml"
-    file.write_text("{workflow: w, schedule: {cron: 30 2 * * *, zone: Europe/Berlin}, tasks: {a: {job: {argv: [a]}}}}")
+    file.write_text("{workflow: w, schedule: {cron: 30 2 * * *, zone: Europe/Berlin}, tasks: {a: {argv: [a]}}}")
     assert preview(str(file), "--from=2026-03-28", "--to=2026-03-29").stdout.splitlines() == [
         "2026-03-28T01:30:00Z  Sat 2026-03-28 02:30 CET",
         "2026-03-29T01:00:00Z  Sun 2026-03-29 03:00 CEST",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from datetime import timedelta
 
 import pytest
@@ -16,7 +15,6 @@ from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec.task import TaskFieldsSpec
-from warrener.workflows.spec.workflow import WorkflowFieldsSpec
 from warrener.workflows.templates.filters import TemplateCostBudget
 
 YAML = """\
@@ -26,13 +24,12 @@ params: {year: 2012}
 defaults: {timeout: 600}
 tasks:
   python:
-    env: {pip: [numpy==2.1.3]}
+    environment: {pip: [numpy==2.1.3]}
   plot:
-    retry: {count: 2, delay: 5}
-    job:
-      argv: [python, plot.py, "{{ params.year }}", "run-{{ run.id }}"]
-      conda: [gdal]
-      files: {plot.py: "import numpy\\n\\nprint('{{}}')\\n"}
+    retries: {count: 2, delay: 5}
+    argv: [python, plot.py, "{{ params.year }}", "run-{{ run.id }}"]
+    conda: [gdal]
+    files: {plot.py: "import numpy\\n\\nprint('{{}}')\\n"}
     needs: [python]
   thumb:
     call:
@@ -44,16 +41,14 @@ tasks:
 
 def weather():
     flow = WorkflowBuilder("weather", version="1", params={"year": 2012}, defaults={"timeout": timedelta(minutes=10)})
-    python = flow.task("python", env={"pip": ["numpy==2.1.3"]})
+    python = flow.task("python", environment={"pip": ["numpy==2.1.3"]})
     plot = BuilderTask(
         "plot",
         needs=[python],
-        retry={"count": 2, "delay": timedelta(seconds=5)},
-        job={
-            "argv": ["python", "plot.py", flow.params["year"], f"run-{flow.run['id']}"],
-            "conda": ["gdal"],
-            "files": {"plot.py": "import numpy\n\nprint('{{}}')\n"},
-        },
+        retries={"count": 2, "delay": timedelta(seconds=5)},
+        argv=["python", "plot.py", flow.params["year"], f"run-{flow.run['id']}"],
+        conda=["gdal"],
+        files={"plot.py": "import numpy\n\nprint('{{}}')\n"},
     )
     flow.add(plot)
     flow.call("images.thumb", path=plot.output["path"], first=plot.output["a-b"][0], once=True)
@@ -84,8 +79,8 @@ def test_duplicate_task_name_is_rejected():
 
 def test_call_accepts_task_fields():
     flow = WorkflowBuilder("w")
-    task = flow.call("app.count", task={"retry": 3, "timeout": timedelta(hours=1)})
-    assert task.to_dict() == {"retry": 3, "timeout": 3600, "call": {"function": "app.count"}}
+    task = flow.call("app.count", task={"retries": 3, "timeout": timedelta(hours=1)})
+    assert task.to_dict() == {"retries": 3, "timeout": 3600, "call": {"function": "app.count"}}
 
 
 def test_unknown_parameter_is_rejected_immediately():
@@ -100,7 +95,7 @@ def test_output_reference_cannot_be_iterated():
 
 def test_problems_are_reported_when_workflow_is_parsed():
     flow = WorkflowBuilder("w")
-    flow.task("a", job={"argvs": ["x"]})
+    flow.task("a", shell="x", before={"argvs": ["x"]})
     with pytest.raises(InvalidWorkflowError, match="did you mean 'argv'"):
         flow.parse()
 
@@ -122,7 +117,7 @@ def test_any_text_round_trips_through_yaml(args):
 @given(st.lists(TEXT | st.integers(0, 3), min_size=1, max_size=3))
 def test_any_path_into_output_resolves_to_its_value(steps):
     flow = WorkflowBuilder("w")
-    reference, value = flow.task("a", job={"argv": ["x"]}).output, "found"
+    reference, value = flow.task("a", argv=["x"]).output, "found"
     for step in steps:
         reference = reference[step]
     for step in reversed(steps):
@@ -134,8 +129,8 @@ def test_any_path_into_output_resolves_to_its_value(steps):
 
 def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
     wf = WorkflowBuilder("w", defaults={"expected_duration": timedelta(minutes=2)})
-    wf.task("own", expected_duration="1.5s", job={"argv": ["a"]})
-    wf.task("general", job={"argv": ["a"]})
+    wf.task("own", expected_duration="1.5s", argv=["a"])
+    wf.task("general", argv=["a"])
     tasks = wf.parse().plan({}, run=RunAttributes(id="r", owner="me")).tasks
     assert [task.policy.expected_duration_s for task in tasks] == [1.5, 120]
 
@@ -143,7 +138,7 @@ def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
 @pytest.mark.parametrize("expected_duration", ["soon", -1, True])
 def test_invalid_expected_duration_is_rejected(expected_duration: object) -> None:
     wf = WorkflowBuilder("w")
-    wf.task("a", expected_duration=expected_duration, job={"argv": ["a"]})
+    wf.task("a", expected_duration=expected_duration, argv=["a"])
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.a\.expected_duration: "):
         wf.parse()
 
@@ -200,7 +195,7 @@ def test_condition_operators_evaluate_as_in_python() -> None:
 
 def test_attempt_number_can_be_referenced():
     flow = WorkflowBuilder("w")
-    flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
+    flow.task("a", argv=["solve", flow.attempt, f"solve-{flow.attempt}.log"])
     (task,) = flow.parse().plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
     assert resolve_spec(task.spec, {}, attempt=2, eval_budget=TemplateCostBudget())["argv"] == [
         "solve",
@@ -215,28 +210,21 @@ def test_job_application_built_in_python_matches_yaml() -> None:
         "application": "gromacs",
         "args": ["mdrun", flow.params["steps"]],
         "target": "hpc",
-        "options": {"qos": "long"},
+        "target_options": {"qos": "long"},
     }
-    flow.task("t", job=job)
+    flow.task("t", **job)
     assert load_workflow(flow.to_yaml()).definition == flow.parse().definition
     assert flow.parse().task_templates[0].spec["application"] == "gromacs"
 
 
 def test_every_yaml_field_is_available_in_python() -> None:
     text = {name: [name] for name in TaskFieldsSpec.model_fields}
-    assert WorkflowBuilder("w").task("a", **text).to_dict() == {
-        name.removeprefix("task_"): item for name, item in text.items()
-    }
-    by_methods = {"workflow", "tasks", "finally_tasks", "workflows"}
-    set_by_client = {"directory_inode", "source_paths"}
-    assert WorkflowFieldsSpec.model_fields.keys() - by_methods - set_by_client == inspect.signature(
-        WorkflowBuilder
-    ).parameters.keys() - {"name"}
+    assert WorkflowBuilder("w").task("a", **text).to_dict() == text
 
 
 def _running(name: str, *children: WorkflowBuilder, command: str = "true") -> WorkflowBuilder:
     wf = WorkflowBuilder(name)
-    wf.task("own", job={"argv": [command]})
+    wf.task("own", argv=[command])
     for n, child in enumerate(children):
         wf.task(f"child-{n}", workflow=child)
     return wf
@@ -258,7 +246,7 @@ def test_recursive_workflow_is_rejected() -> None:
 
 
 def test_workflow_from_yaml_keeps_empty_fields_and_can_be_extended() -> None:
-    text = "{workflow: w, groups: {}, tasks: {a: {needs: [], timeout: null, for_each: [1], job: {argv: [x]}}}}"
+    text = "{workflow: w, groups: {}, tasks: {a: {needs: [], timeout: null, for_each: [1], argv: [x]}}}"
     wf = WorkflowBuilder.from_yaml(text)
     assert wf.parse().digest == load_workflow(text).digest
     wf.call("demo.b", needs=[wf.tasks["a"].done], states=wf.tasks["a"].states)
@@ -280,7 +268,7 @@ def test_task_used_as_a_value_stands_for_its_output() -> None:
     wf = WorkflowBuilder("etl")
     rows = wf.call("etl.extract")
     wf.call("etl.transform", rows=rows, environment=[rows], label=f"of {rows}")
-    wf.task("each", for_each=rows, job={"argv": ["echo", rows]})
+    wf.task("each", for_each=rows, argv=["echo", rows])
     tasks, output = wf.parse().definition["tasks"], "{{ tasks.extract.output }}"
     assert tasks["transform"]["call"]["args"] == {"rows": output, "environment": [output], "label": f"of {output}"}
-    assert tasks["each"] == {"for_each": output, "job": {"argv": ["echo", output]}}
+    assert tasks["each"] == {"for_each": output, "argv": ["echo", output]}

@@ -195,7 +195,7 @@ def test_missing_or_non_iterable_map_arguments_are_rejected(arguments: dict[str,
 @pytest.mark.parametrize("name", ["a.b", "images.thumb_nail", "images.Plots._draw_", f"x.{'y' * 128}", "a.__"])
 def test_every_valid_function_name_yields_valid_workflow(name: str) -> None:
     assert (
-        WorkflowDefinition.parse_json(RemoteFunction.create(name, once=True, task={"retry": 2}).definition)
+        WorkflowDefinition.parse_json(RemoteFunction.create(name, once=True, task={"retries": 2}).definition)
         .params["args"]
         .required
     )

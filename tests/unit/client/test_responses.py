@@ -35,7 +35,7 @@ from warrener.core.errors import (
 )
 
 ADDRESS = GatewayAddress("/run/gateway.sock", "http://warrener", "/run/gateway.sock", "")
-WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
+WORKFLOW = {"workflow": "w", "tasks": {"t": {"argv": ["true"]}}}
 
 
 @pytest.mark.parametrize(

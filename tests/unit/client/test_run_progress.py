@@ -116,7 +116,7 @@ def test_list_of_runs_counts_tasks_as_the_summary_does() -> None:
         "each": call(for_each=[1, 2, 3]),
         "none": call(for_each=[]),
         "outer": {"workflow": "inner", "for_each": [1, 2]},
-        "bad": call(needs=["each", "outer"], retry=0),
+        "bad": call(needs=["each", "outer"], retries=0),
         "after": call(needs=["bad"]),
     }
     run = harness.start_run(tasks, top={"workflows": {"inner": {"tasks": {"a": call(), "b": call()}}}})
@@ -198,7 +198,7 @@ def test_long_traceback_keeps_frames_of_user() -> None:
 )
 def test_failure_says_how_many_attempts_there_were(retries: int, start: str) -> None:
     harness = EventsHarness()
-    run = harness.start_run({"a": call(retry=retries)})
+    run = harness.start_run({"a": call(retries=retries)})
     for _ in range(retries + 1):
         harness.finish_attempts(cause="exit", message="no")
         harness.advance_and_settle(seconds=40)

@@ -35,7 +35,7 @@ def deploy_forward(cluster: ClusterHarness) -> None:
     events_harness = EventsHarness()
     events_harness.store = cluster.first_scheduler.store
     on = {"datasets": ["granules/*"], "params": {"seconds": "{{ announcement.segments[1] }}", "n": "{{ partition }}"}}
-    task = {"job": {"argv": ["sleep", "{{ params.seconds }}", "{{ params.n }}"]}, "deadline": "2h"}
+    task = {"argv": ["sleep", "{{ params.seconds }}", "{{ params.n }}"], "deadline": "2h"}
     events_harness.client.deploy(
         {"workflow": "forward", "params": {"seconds": "", "n": ""}, "on": on, "tasks": {"due": task}}
     )

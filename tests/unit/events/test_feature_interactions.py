@@ -82,7 +82,7 @@ def test_waiting_task_uses_new_output_of_dependency_rerun_alone(events_harness: 
 
 @pytest.mark.parametrize("how", ["rerun", "join"])
 def test_result_is_not_cached_under_key_of_different_work(events_harness: EventsHarness, how: str) -> None:
-    cached = {"cache": True, "job": {"argv": ["echo", "{{ tasks.a.output | default('old') }}"]}}
+    cached = {"cache": True, "argv": ["echo", "{{ tasks.a.output | default('old') }}"]}
     if how == "rerun":
         run = events_harness.start_run({"a": call(), "b": cached})
         events_harness.finish_attempts(output="old")
@@ -94,7 +94,7 @@ def test_result_is_not_cached_under_key_of_different_work(events_harness: Events
     events_harness.finish_attempts(output="new")
     events_harness.add_workers(make_job_worker("j"))
     events_harness.finish_attempts(output=events_harness.list_in_flight()[0].body["argv"][1])
-    other = events_harness.start_run({"a": {"cache": True, "job": {"argv": ["echo", "old"]}}})
+    other = events_harness.start_run({"a": {"cache": True, "argv": ["echo", "old"]}})
     events_harness.finish_attempts(output="old")
     assert events_harness.get_task(other).output == '"old"'
 
@@ -125,7 +125,7 @@ def test_map_level_dataset_is_announced_once_alongside_item_datasets(events_harn
 
 def test_job_continuing_from_checkpoint_needs_no_second_approval(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
-    run = events_harness.start_run({"a": {"approve": True, "job": {"argv": ["x"], "checkpoint": {"exit": 85}}}})
+    run = events_harness.start_run({"a": {"approve": True, "argv": ["x"], "checkpoint": {"exit": 85}}})
     events_harness.send_command(run, "approve", tasks=["a"])
     events_harness.finish_attempts(cause="exit", exit_code=85)
     events_harness.advance_and_settle()

@@ -450,5 +450,5 @@ def test_dry_run_predicts_failure_for_missing_input_unless_it_may_still_appear(h
 
 
 def test_dry_run_does_not_blame_cache_field_that_python_workflow_adds(harness: CacheHarness) -> None:
-    task = {"job": {"function": "etl:load", "outputs": ["out"]}, "cache": False}
+    task = {"function": "etl:load", "outputs": ["out"], "cache": False}
     assert harness.dry_run({"a": task})["a"].reason == "not cacheable: a function is cached only if it has `cache`"

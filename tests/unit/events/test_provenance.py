@@ -27,7 +27,7 @@ def run(events_harness: EventsHarness) -> str:
     events_harness.add_workers(FakeWorker("builder", TaskKind.ENV))
     events_harness.client.announce("raw/1", digest="abc")
     tasks = {
-        "fit": {"job": {"argv": ["fit"], "pip": ["numpy"]}, "retry": 1, "awaits": {"dataset": "raw/1"}},
+        "fit": {"argv": ["fit"], "pip": ["numpy"], "retries": 1, "awaits": {"dataset": "raw/1"}},
         "each": call(needs=["fit"], for_each=[1, 2]),
         "inner": {"needs": ["fit"], "workflow": "other"},
         "never": call(when="params.n > 1"),

@@ -70,7 +70,7 @@ def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
     if obstacle == "worker":
         return events_harness.start_run({"a": {**cached, "requires": "gpu == 'large'"}})
     if obstacle == "retry":
-        return events_harness.start_run({"a": {**cached, "retry": {"count": 1, "delay": "1m"}}})
+        return events_harness.start_run({"a": {**cached, "retries": {"count": 1, "delay": "1m"}}})
     if obstacle == "pause":
         return events_harness.start_run({"a": cached})
     top = {"groups": {"g": {"max": 1}}} if obstacle == "group" else {"max_parallel": 1}
@@ -107,7 +107,7 @@ def test_follower_holding_limit_that_leader_needs_takes_over(events_harness: Eve
     events_harness.transact(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", events_harness.now)))
     events_harness.crash()
     runs = [
-        submit_cached(events_harness, limits={"name": "tape", "keep": "task"}, retry={"count": 1, "delay": "8s"})
+        submit_cached(events_harness, limits={"name": "tape", "keep": "task"}, retries={"count": 1, "delay": "8s"})
         for _ in range(2)
     ]
     events_harness.finish_attempts(cause="error")
@@ -264,7 +264,7 @@ def test_rerun_computes_again_and_stores_the_result_under_its_new_key(events_har
 def test_hit_names_attempt_whose_files_it_fetches(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
     job = {"argv": ["x", "{{ tasks.a.output }}"], "outputs": ["f"]}
-    tasks = {"a": call(), "b": {"cache": True, "job": job}}
+    tasks = {"a": call(), "b": {"cache": True, **job}}
     run = events_harness.start_run(tasks)
     events_harness.finish_attempts(output=1)
     events_harness.finish_attempts()
@@ -287,7 +287,7 @@ def test_equal_map_items_share_one_attempt_and_approval_is_requested_once(events
 
 def test_only_one_task_recreates_missing_cached_files(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j", slots=4))
-    tasks = {"a": {"cache": True, "job": {"argv": ["x"], "outputs": ["f"]}}}
+    tasks = {"a": {"cache": True, "argv": ["x"], "outputs": ["f"]}}
     events_harness.finish_attempts(events_harness.start_run(tasks))
     runs = [events_harness.start_run(tasks) for _ in range(2)]
     events_harness.finish_attempts(cause="error", message="gone")

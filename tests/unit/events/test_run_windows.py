@@ -142,7 +142,9 @@ def test_last_run_and_last_success_select_correct_run(events_harness: EventsHarn
 
 def test_wait_timeout_survives_restart_and_alerts_at_half_time(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
-    run = events_harness.start_run({"a": call(awaits={"workflow": "up", "runs": "TODAY+1", "timeout": "2h"}, retry=5)})
+    run = events_harness.start_run(
+        {"a": call(awaits={"workflow": "up", "runs": "TODAY+1", "timeout": "2h"}, retries=5)}
+    )
     events_harness.advance_to("13:00")
     assert "2026-03-02T00:00:00Z" in events_harness.list_alerts("wait-stuck")[0][0]
     events_harness.crash()
@@ -267,7 +269,7 @@ def test_retention_does_not_change_window_results(events_harness: EventsHarness,
 
 
 def test_failed_backfill_stays_failed_after_retention(events_harness: EventsHarness) -> None:
-    events_harness.deploy_workflow("up", {"a": call(retry=0)}, schedule="@daily")
+    events_harness.deploy_workflow("up", {"a": call(retries=0)}, schedule="@daily")
     events_harness.client.create_backfill("up", "2026-02-27", "2026-02-28")
     for report in ({}, {"cause": "error"}):
         events_harness.advance_and_settle()
@@ -304,7 +306,7 @@ def test_purged_outcome_satisfies_no_window(events_harness: EventsHarness, monke
 @pytest.mark.parametrize("runs", ["TODAY-3..TODAY-1", "LAST_RUN-2..LAST_RUN"])
 @pytest.mark.parametrize("how", ["failed", "force"])
 def test_window_waits_for_backfill_that_repairs_it(events_harness: EventsHarness, how: str, runs: str) -> None:
-    events_harness.deploy_workflow("up", {"a": call(retry=0)}, schedule="@daily")
+    events_harness.deploy_workflow("up", {"a": call(retries=0)}, schedule="@daily")
     events_harness.client.create_backfill("up", "2026-02-26", "2026-02-28")
     for _ in range(3):
         events_harness.advance_and_settle()

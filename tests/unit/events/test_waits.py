@@ -131,7 +131,7 @@ def test_first_answer_completes_deferred_task(events_harness: EventsHarness, ans
 
 
 def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harness: EventsHarness) -> None:
-    run, token = start_deferring_task(events_harness, retry=1)
+    run, token = start_deferring_task(events_harness, retries=1)
     events_harness.finish_attempts(output={"deferred": True})
     events_harness.advance_and_settle(hours=1)
     events_harness.advance_and_settle(seconds=30)

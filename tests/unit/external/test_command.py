@@ -60,7 +60,7 @@ def test_launch_repeated_after_lost_attempt_finds_existing_job(tmp_path: Path) -
 
 def test_arguments_are_not_shell_evaluated_and_retry_launches_new_job(tmp_path: Path) -> None:
     events_harness = make_harness(tmp_path)
-    run = events_harness.submit_external({"seconds": "0; true"}, retry=1)
+    run = events_harness.submit_external({"seconds": "0; true"}, retries=1)
     first = events_harness.launch()
     events_harness.poll_to_end(run)
     events_harness.advance_and_settle(seconds=30)

@@ -47,7 +47,7 @@ async def test_run_is_accepted_with_database_time(store: SqlStore, ahead: timede
     background_tasks = [asyncio.create_task(work) for work in (gateway.open(shards=4), gateway.submission_writer.run())]
     async with asyncio.timeout(30):
         await wait_until(lambda: gateway.shards is not None)
-        workflow = {"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}
+        workflow = {"workflow": "w", "tasks": {"a": {"argv": ["true"]}}}
         submitted = await accept_submission(
             gateway, "default", json.dumps({"owner": "ada", "workflow": workflow, "runs": [{}]}).encode()
         )

@@ -47,7 +47,7 @@ def rescue() -> dict[str, Json]:
         ({**TASKS, "c": {"call": {"function": "demo.g"}}}, 1, "ab"),
         ({**TASKS, "d": {**TASKS["d"], "needs": []}}, 1, "abc"),
         ({"a": TASKS["a"], "b": TASKS["b"]}, 1, "ab"),
-        ({**TASKS, "a": {**TASKS["a"], "priority": 9, "retry": 3}}, 1, "abcd"),
+        ({**TASKS, "a": {**TASKS["a"], "priority": 9, "retries": 3}}, 1, "abcd"),
     ],
 )
 def test_task_is_reused_if_it_and_its_dependencies_are_unchanged(tasks: dict[str, Any], x: int, reused: str) -> None:
@@ -205,7 +205,7 @@ def test_generator_runs_again_if_it_changed_or_its_tasks_are_now_invalid() -> No
 
 
 def job(needs: str = "", **more: Any) -> dict[str, Any]:
-    return {"needs": [*needs], "job": {"argv": ["true"], **more}}
+    return {"needs": [*needs], "argv": ["true"], **more}
 
 
 WRITES, FETCHES = job(outputs=["t"]), {"stage": [{"from": "https://example.org/t", "to": "t"}]}

@@ -73,7 +73,7 @@ async def test_timeline_separates_queue_time_retries_and_run_time(
     harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
 ) -> None:
     retry = {"count": 1, "delay": "1.8s"}
-    run = submit_run(harness, {"quick": call(), "slow": call(retry=retry), "last": call(needs=["quick", "slow"])})
+    run = submit_run(harness, {"quick": call(), "slow": call(retries=retry), "last": call(needs=["quick", "slow"])})
     before, _ = await _read(harness, gateway, run)
     finish_call(harness, worker, "quick")
     _run(harness, worker, "slow", queued=1, seconds=2, fails=True)

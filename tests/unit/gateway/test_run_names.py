@@ -10,7 +10,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import new_run_id
 from warrener.workflows.planning import run_admission
 
-TASKS = {"a": {"job": {"argv": ["true"]}}}
+TASKS = {"a": {"argv": ["true"]}}
 
 
 def start_runs(harness: EventsHarness, count: int) -> list[str]:

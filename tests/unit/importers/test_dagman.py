@@ -83,7 +83,7 @@ def test_many_to_many_dependency_goes_through_join_task(directory: Path) -> None
 def test_last_retry_command_for_node_wins(directory: Path) -> None:
     text = "JOB A a.sub\nJOB B a.sub\nFINAL F a.sub\nRETRY A 1\nRETRY ALL_NODES 2\nRETRY B 3\nRETRY B 0\n"
     tasks = import_text(directory, text).definition["tasks"]
-    assert [tasks[name].get("retry") for name in "ABF"] == [2, None, None]
+    assert [tasks[name].get("retries") for name in "ABF"] == [2, None, None]
 
 
 def test_weak_parent_may_fail(directory: Path) -> None:
@@ -96,13 +96,13 @@ def test_weak_parent_may_fail(directory: Path) -> None:
 def test_post_script_cannot_mask_failure_of_untranslated_job(directory: Path) -> None:
     text = "JOB A gone.sub\nJOB B b.sub\nJOB C c.sub\nSCRIPT POST ALL_NODES /bin/true\n"
     tasks = import_text(directory, text, b_sub="universe = vm\nqueue", c_sub="queue").definition["tasks"]
-    assert ["sets_result" in tasks[name]["job"]["after"] for name in "ABC"] == [False, False, True]
+    assert ["sets_result" in tasks[name]["after"] for name in "ABC"] == [False, False, True]
 
 
 def test_deferred_script_is_retried_in_place(directory: Path) -> None:
     (directory / "look.sh").write_text('#!/bin/sh\necho "$@"\ntest -e there || { >there; exit 4; }\nexit 7\n')
     (directory / "look.sh").chmod(0o700)
-    job = task(directory, "JOB A a.sub\nRETRY A 2\nSCRIPT DEFER 4 0 PRE A look.sh $JOB $MAX_RETRIES x$JOB")["job"]
+    job = task(directory, "JOB A a.sub\nRETRY A 2\nSCRIPT DEFER 4 0 PRE A look.sh $JOB $MAX_RETRIES x$JOB")
     done = subprocess.run(
         build_script_command(job["before"]["shell"]),
         env={"DAG_DIR": str(directory)},
@@ -113,7 +113,7 @@ def test_deferred_script_is_retried_in_place(directory: Path) -> None:
 
 
 def test_post_script_sets_result_and_receives_job_exit_code(directory: Path) -> None:
-    after = task(directory, "JOB A a.sub\nSCRIPT POST A /bin/check $RETURN")["job"]["after"]
+    after = task(directory, "JOB A a.sub\nSCRIPT POST A /bin/check $RETURN")["after"]
     assert after == {
         "shell": '#!/bin/sh\ncd "$DAG_DIR" || exit\nexec /bin/check "$WARRENER_MAIN_EXIT"\n',
         "sets_result": True,
@@ -141,7 +141,7 @@ def test_number_of_wrapper_workflows_for_sub_dag_scripts_is_limited(directory: P
 
 def test_done_node_has_no_dependencies(directory: Path) -> None:
     found = task(directory, "JOB A a.sub\nJOB B gone.sub DONE\nPARENT A CHILD B", "B")
-    assert found == {"job": {"argv": ["true"]}}
+    assert found == {"argv": ["true"]}
 
 
 def test_commands_that_configure_dagman_are_omitted_with_note(directory: Path) -> None:
@@ -181,14 +181,14 @@ def test_job_receives_arguments_verbatim(directory: Path, written: str, args: li
     (directory / "print.sh").write_text('#!/bin/sh\nfor word; do echo "$word"; done\n')
     (directory / "print.sh").chmod(0o700)
     dag = import_text(directory, "JOB A b.sub", b_sub=sub.replace("/usr/bin/printf", "print.sh"))
-    assert run(directory, dag.definition["tasks"]["A"]["job"]).split("\n")[:-1] == args
+    assert run(directory, dag.definition["tasks"]["A"]).split("\n")[:-1] == args
     WorkflowDefinition.parse(dag.definition)
 
 
 def test_input_output_and_environment_come_from_submit_description(directory: Path) -> None:
     (directory / "in put").write_text("hello")
     sub = "executable = /bin/sh\narguments = \"-c 'cat; echo $A-$B'\"\nenvironment = \"A=1 B='{{ x }}'\"\n"
-    job = task(directory, "JOB A b.sub", b_sub=f"{sub}input = in put\noutput = $(JOB).out\nqueue")["job"]
+    job = task(directory, "JOB A b.sub", b_sub=f"{sub}input = in put\noutput = $(JOB).out\nqueue")
     run(directory, job)
     assert (directory / "A.out").read_text() == "hello1-{{ x }}\n"
 
@@ -196,12 +196,12 @@ def test_input_output_and_environment_come_from_submit_description(directory: Pa
 def test_node_runs_in_its_directory(directory: Path) -> None:
     (directory / "in").mkdir()
     (directory / "in/b.sub").write_text("executable = /bin/pwd\nqueue")
-    assert run(directory, task(directory, "JOB A b.sub DIR in")["job"]) == f"{directory}/in\n"
+    assert run(directory, task(directory, "JOB A b.sub DIR in")) == f"{directory}/in\n"
 
 
 def test_resource_requests_are_translated(directory: Path) -> None:
     sub = "executable = x\nrequest_cpus = 4\nrequest_memory = 2GB\nrequest_disk = 1048576\nqueue"
-    assert task(directory, "JOB A b.sub", b_sub=sub)["job"]["resources"] == {
+    assert task(directory, "JOB A b.sub", b_sub=sub)["resources"] == {
         "cpus": 4, "memory": "2GiB", "disk": "1048576KiB",
     }  # fmt: skip
 
@@ -253,8 +253,8 @@ def test_submit_conditionals_can_use_node_variables(directory: Path, variables: 
         c = later
         queue"""
     dag = import_text(directory, f"JOB A b.sub\nJOB B b.sub\nVARS A {variables}", b_sub=sub)
-    assert f"echo {args}\n" in dag.definition["tasks"]["A"]["job"]["shell"]
-    assert "echo nothing later\n" in dag.definition["tasks"]["B"]["job"]["shell"]
+    assert f"echo {args}\n" in dag.definition["tasks"]["A"]["shell"]
+    assert "echo nothing later\n" in dag.definition["tasks"]["B"]["shell"]
     assert list_remarks(dag) == []
 
 
@@ -267,7 +267,7 @@ def test_queue_count_above_one_is_reported_as_unsupported(directory: Path) -> No
 def test_inline_submit_description_can_be_shared_by_nodes(directory: Path) -> None:
     text = "SUBMIT-DESCRIPTION say {\nexecutable = /bin/echo\narguments = $(JOB)\n}\nJOB A say\nJOB B say\n"
     tasks = import_text(directory, text).definition["tasks"]
-    assert ["exec /bin/echo A\n" in tasks["A"]["job"]["shell"], "echo B\n" in tasks["B"]["job"]["shell"]] == [
+    assert ["exec /bin/echo A\n" in tasks["A"]["shell"], "echo B\n" in tasks["B"]["shell"]] == [
         True,
         True,
     ]
@@ -318,7 +318,7 @@ def test_invalid_file_is_rejected_with_line_number(directory: Path, text: str, p
 
 def test_symlink_within_directory_is_followed(directory: Path) -> None:
     (directory / "b.sub").symlink_to("a.sub")
-    assert "exec /bin/echo" in task(directory, "JOB A b.sub")["job"]["shell"]
+    assert "exec /bin/echo" in task(directory, "JOB A b.sub")["shell"]
 
 
 def test_exponentially_nested_splices_are_rejected(directory: Path) -> None:
@@ -403,14 +403,14 @@ def test_self_referencing_macro_gets_its_previous_value(
     directory: Path, variables: str, lines: str, expected: str
 ) -> None:
     sub = f"executable = /bin/echo\narguments = $(x)\n{lines}\nqueue"
-    job = task(directory, f"JOB A b.sub\nVARS A {variables}", b_sub=sub)["job"]
+    job = task(directory, f"JOB A b.sub\nVARS A {variables}", b_sub=sub)
     assert job["shell"].endswith(f"exec /bin/echo {expected}\n")
 
 
 def test_shared_description_gets_previous_macro_value_of_each_node(directory: Path) -> None:
     dag = 'JOB A b.sub\nJOB B b.sub\nVARS ALL_NODES executable="/bin/$(JOB)" arguments="$(JOB)"'
     tasks = import_text(directory, dag, b_sub="arguments = $(arguments).txt\nqueue").definition["tasks"]
-    assert [task["job"]["shell"].splitlines()[-1] for task in tasks.values()] == [
+    assert [task["shell"].splitlines()[-1] for task in tasks.values()] == [
         "exec /bin/A A.txt",
         "exec /bin/B B.txt",
     ]
@@ -424,14 +424,14 @@ def test_macro_that_doubles_itself_is_rejected(directory: Path) -> None:
 def test_command_can_refer_to_node_inside_splice(directory: Path) -> None:
     dag = 'SPLICE S s.dag\nSPLICE T s.dag\nVARS S+B word="outer"\nRETRY S+B 2'
     tasks = import_text(directory, dag, s_dag='JOB B a.sub\nVARS ALL_NODES word="inner"').definition["tasks"]
-    found = {name: (task["job"]["shell"].split()[-1], task.get("retry")) for name, task in tasks.items()}
+    found = {name: (task["shell"].split()[-1], task.get("retries")) for name, task in tasks.items()}
     assert found == {"S-B": ("outer", 2), "T-B": ("inner", None)}
 
 
 def test_final_node_without_other_nodes_becomes_ordinary_task(directory: Path) -> None:
     definition = import_text(directory, 'FINAL F a.sub\nVARS F word="$(DAG_STATUS)"').definition
     assert WorkflowDefinition.parse(definition).finally_count is None
-    assert definition["tasks"]["F"]["job"]["env"]["DAG_STATUS"] == "0"
+    assert definition["tasks"]["F"]["env"]["DAG_STATUS"] == "0"
 
 
 @pytest.mark.parametrize(

@@ -40,5 +40,5 @@ def test_generated_rescue_file_can_be_imported(tmp_path: Path) -> None:
     (tmp_path / "x.dag.rescue001").write_text(format_rescue_file("x.dag", {"A": 3, "S+B": 0}, {"S+B"}, ["A"]))
     dag = import_dag("x.dag", ConfinedFileReader(tmp_path), rescue="x.dag.rescue001")
     assert dag.counts == {"nodes": 2, "done": 1, "edges": 0, "retries": 3}
-    assert dag.definition["tasks"]["A"]["retry"] == 3
-    assert dag.definition["tasks"]["S-B"]["job"] == {"argv": ["true"]}
+    assert dag.definition["tasks"]["A"]["retries"] == 3
+    assert dag.definition["tasks"]["S-B"] == {"argv": ["true"]}

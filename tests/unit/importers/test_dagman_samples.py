@@ -53,8 +53,8 @@ def test_node_edge_and_retry_counts_match(name: str, nodes: int, edges: int, ret
 
 def test_commands_may_precede_definition_of_their_node() -> None:
     node = tasks("htcondor/job_dagman_cmd_order.dag")["NodeB"]
-    assert {name: node[name] for name in ("needs", "retry", "group", "workflow")} == {
-        "needs": ["NodeA"], "retry": 3, "group": "Cat1", "workflow": "node-nodeb",
+    assert {name: node[name] for name in ("needs", "retries", "group", "workflow")} == {
+        "needs": ["NodeA"], "retries": 3, "group": "Cat1", "workflow": "node-nodeb",
     }  # fmt: skip
 
 
@@ -84,16 +84,16 @@ def test_pins_connect_nodes_of_splices() -> None:
 
 def test_vars_reach_jobs_with_quotes_preserved() -> None:
     found = tasks("htcondor/job_dagman_vars.dag")
-    assert "'Alberto Contador' 'Andy\tSchleck' Lance_Armstrong" in found["NodeA"]["job"]["shell"]
-    assert """'Greg"_LeMond' '\\Laurent_Fignon'""" in found["NodeB"]["job"]["shell"]
-    assert """'Andreas"_Kloden'""" in found["NodeD"]["job"]["shell"]
-    assert 'NodeF "$((WARRENER_ATTEMPT - 1))"' in found["NodeF"]["job"]["shell"]
+    assert "'Alberto Contador' 'Andy\tSchleck' Lance_Armstrong" in found["NodeA"]["shell"]
+    assert """'Greg"_LeMond' '\\Laurent_Fignon'""" in found["NodeB"]["shell"]
+    assert """'Andreas"_Kloden'""" in found["NodeD"]["shell"]
+    assert 'NodeF "$((WARRENER_ATTEMPT - 1))"' in found["NodeF"]["shell"]
 
 
 def test_noop_node_needs_no_submit_description() -> None:
     found = tasks("htcondor/job_dagman_retry-B.dag")
-    assert found["NodeE"]["job"]["argv"] == ["true"]
-    assert found["NodeF"]["job"]["before"]["shell"].endswith(
+    assert found["NodeE"]["argv"] == ["true"]
+    assert found["NodeF"]["before"]["shell"].endswith(
         'exec ./job_dagman_retry-B-nodeF-pre.pl "$((WARRENER_ATTEMPT - 1))"\n'
     )
 
@@ -102,13 +102,13 @@ def test_final_node_sets_result_of_run() -> None:
     definition = imported("htcondor/job_dagman_final-F.dag").definition
     assert definition["finally"] == ["F_C"]
     assert definition["tasks"]["F_C"]["sets_result"] is True
-    assert definition["tasks"]["F_A"]["job"]["before"]["skip_exit"] == 5
+    assert definition["tasks"]["F_A"]["before"]["skip_exit"] == 5
     assert definition["tasks"]["F_B3"]["priority"] < 4
 
 
 def test_unless_exit_becomes_non_retried_cause() -> None:
     task = tasks("htcondor/job_dagman_unlessexit.dag")["NODERET"]
-    assert task["retry"] == {
+    assert task["retries"] == {
         "count": 1, "on": ["exit", "error", "timeout", "stage", "env", "after"], "not_on": ["exit:3"],
     }  # fmt: skip
 
@@ -118,7 +118,7 @@ def test_missing_submit_description_is_reported_and_task_fails() -> None:
     lost = [remark for remark in dag.report if remark.status is LineImportStatus.UNSUPPORTED]
     assert [remark.line.number for remark in lost] == [7, 10, 13, 19]
     assert "there is no file 'job_dagman_abort-B-node-succeed.cmd'" in str(lost[0])
-    assert dag.definition["tasks"]["A"]["job"]["shell"].endswith("exit 1\n")
+    assert dag.definition["tasks"]["A"]["shell"].endswith("exit 1\n")
 
 
 def test_priority_order_is_preserved() -> None:
@@ -141,6 +141,6 @@ def test_limit_for_unused_category_is_omitted_with_note() -> None:
 def test_rescue_file_leaves_only_unfinished_nodes_to_run() -> None:
     name = "hierarchical-workflow-0.dag"
     dag = imported(f"pegasus/{name}", rescue=f"{name}.rescue001")
-    left = [task for task in dag.definition["tasks"].values() if task["job"] != {"argv": ["true"]}]
+    left = [task for task in dag.definition["tasks"].values() if task != {"argv": ["true"]}]
     assert (dag.counts["done"], len(left)) == (6, 7)
-    assert {task["retry"]["count"] for task in left} == {1}
+    assert {task["retries"]["count"] for task in left} == {1}

@@ -314,7 +314,7 @@ def test_run_key_must_be_short_single_line(key: str) -> None:
 def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> None:
     harness.submit({
         "plain": call(args={"quote": '"☃\\', "list": [1, None, 2.5]}),
-        "full": job(timeout="90s", lease="2m", on_lost="hold", priority=9, slots=3, retry=2),
+        "full": job(timeout="90s", lease="2m", on_lost="hold", priority=9, slots=3, retries=2),
     })  # fmt: skip
     harness.add_workers(FakeWorker("call-a"), FakeWorker("job-a", TaskKind.JOB))
     rows = list(harness.engine.state.attempts.in_flight.values())

@@ -51,7 +51,7 @@ async def test_retry_written_by_fast_clock_starts_after_its_delay(harness: Sched
     worker = FakeWorker("job-a", TaskKind.JOB)
     harness.now += ahead
     harness.add_workers(worker)
-    run = harness.submit({"t": job(retry={"count": 3, "delay": "5s"})})
+    run = harness.submit({"t": job(retries={"count": 3, "delay": "5s"})})
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause="exit", exit_code=1)
     )
@@ -71,7 +71,7 @@ async def test_start_timeout_written_by_fast_clock_is_corrected_but_long_delay_i
 ) -> None:
     worker = FakeWorker("job-a", TaskKind.JOB)
     harness.add_workers(worker)
-    waits = harness.submit({"t": job(retry={"count": 3, "delay": "2h"})})
+    waits = harness.submit({"t": job(retries={"count": 3, "delay": "2h"})})
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause="exit", exit_code=1)
     )

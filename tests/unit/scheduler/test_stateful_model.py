@@ -30,12 +30,12 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission
 
 WORKFLOWS: list[dict[str, Any]] = [
-    {"a": call(retry={"count": 1, "delay": "5s"})},
+    {"a": call(retries={"count": 1, "delay": "5s"})},
     {"a": job(), "b": call(args={"x": "{{ tasks.a.output }}"}), "c": job(needs=["a"])},
     {"a": call(), "b": call(), "c": call(once=True, needs=["a", "b"]), "d": job(needs=["c"], slots=3)},
     {"a": job(on_lost="hold"), "b": job(on_lost="fail"), "c": call(needs=["a"])},
     {"a": call(start_timeout="30s", priority=9), "b": call(args={"x": "{{ tasks.a.output.x }}"})},
-    {"a": job(lease="2m", retry=2, deadline="1m")},
+    {"a": job(lease="2m", retries=2, deadline="1m")},
 ]
 PICK = st.integers(0, 1_000_000)
 OUTCOMES = st.sampled_from(

@@ -27,7 +27,7 @@ def events_harness() -> EventsHarness:
 
 
 def job_with(value: str, **fields: Any) -> dict[str, Any]:
-    return {"job": {"argv": ["true"], "env": {"X": value}}, **fields}
+    return {"argv": ["true"], "env": {"X": value}, **fields}
 
 
 def dispatched_job(events_harness: EventsHarness) -> Dispatch:
@@ -56,9 +56,7 @@ SOURCES_OF_DATA: dict[str, Callable[[EventsHarness], object]] = {
     ),
     "output": lambda harness: _from_output(harness, job_with("{{ tasks.a.output }}"), DB),
     "two halves": lambda harness: _from_output(harness, job_with("secret:{{ tasks.a.output }}"), "//db"),
-    "whole env": lambda harness: _from_output(
-        harness, {"job": {"argv": ["true"], "env": "{{ tasks.a.output }}"}}, {"X": DB}
-    ),
+    "whole env": lambda harness: _from_output(harness, {"argv": ["true"], "env": "{{ tasks.a.output }}"}, {"X": DB}),
     "map item": lambda harness: _from_output(harness, job_with("{{ item }}", for_each="tasks.a.output"), [DB]),
     "sub-workflow parameter": lambda harness: _from_output(
         harness, {"workflow": "inner", "params": {"p": "{{ tasks.a.output }}"}}, DB, workflows=_inner(TEXT)
@@ -96,7 +94,7 @@ def test_literal_or_secret_parameter_references_secret(events_harness: EventsHar
         ({"tasks": {"a": job_with("secret://{{ run.owner }}")}}, "a template cannot choose a secret"),
         ({"tasks": {"a": job_with("{{ params.p | replace('a', run.owner) }}")}}, "params.p is a secret"),
         ({"tasks": {"a": job_with("secret://../x")}}, "not a valid secret name"),
-        ({"tasks": {"a": {"job": {"argv": ["true"], "secrets": {"X": "{{ run.owner }}"}}}}}, "declare secrets in env"),
+        ({"tasks": {"a": {"argv": ["true"], "secrets": {"X": "{{ run.owner }}"}}}}, "declare secrets in env"),
         ({"tasks": {"a": {"workflow": "inner", "params": {"p": "{{ run.owner }}"}}}}, "a template cannot choose"),
         ({"tasks": {"a": {"workflow": "inner", "params": "{{ params }}"}}}, "params"),
         (
@@ -162,6 +160,6 @@ def test_generated_tasks_that_could_never_run_are_rejected(
 
 @pytest.mark.parametrize("version", ["1;\r--index-url=http://a", "1; os_name\u2028-e .", "1; x --hash=a", "1; x\\"])
 def test_value_cannot_inject_option_into_requirements_file(events_harness: EventsHarness, version: str) -> None:
-    run = events_harness.start_run({"a": call(), "b": {"env": {"pip": ["numpy=={{ tasks.a.output }}", "six"]}}})
+    run = events_harness.start_run({"a": call(), "b": {"environment": {"pip": ["numpy=={{ tasks.a.output }}", "six"]}}})
     events_harness.finish_attempts(run, output=version)
     assert "options do not belong here" in (events_harness.get_task(run, 1).message or "")

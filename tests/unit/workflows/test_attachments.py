@@ -16,7 +16,7 @@ workflow: days
 tasks:
   day:
     for_each: {%s}
-    job: {argv: [plot, "{{ item }}"]}
+    argv: [plot, "{{ item }}"]
 """
 OUTER = "workflow: outer\nworkflows: {inner: parts/inner.yaml}\ntasks: {a: {workflow: inner}}\n"
 

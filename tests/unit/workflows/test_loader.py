@@ -20,18 +20,17 @@ GOOD = """\
 workflow: hello
 params: {year: 2012}
 defaults: &defaults
-  retry: {count: 2, on: [exit]}
+  retries: {count: 2, on: [exit]}
 tasks:
   first:
-    job:
-      argv: [echo, "{{ params.year }}", 010, 1e3, no, 2020-01-01]
-      files:
-        a.py: |
-          print("x")
+    argv: [echo, "{{ params.year }}", 010, 1e3, no, 2020-01-01]
+    files:
+      a.py: |
+        print("x")
   second:
     <<: *defaults
     needs: [first]
-    job: {shell: 'echo "{}"'}
+    shell: 'echo "{}"'
 """
 
 
@@ -47,7 +46,7 @@ def test_yaml_gives_the_same_definition_as_json():
     first, second = definition.plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
     assert first.spec["argv"] == ["echo", "2012", "010", "1e3", "no", "2020-01-01"]
     assert first.spec["files"] == {"a.py": 'print("x")\n'}
-    assert (second.policy.retry.count, second.needs) == (2, (0,))
+    assert (second.policy.retries.count, second.needs) == (2, (0,))
 
 
 def test_file_is_loaded_and_named_in_errors(tmp_path):
@@ -57,7 +56,7 @@ def test_file_is_loaded_and_named_in_errors(tmp_path):
     path.write_text(GOOD.replace("needs:", "nees:"))
     with pytest.raises(InvalidWorkflowError) as caught:
         load_workflow(path)
-    assert caught.value.problems == (f"{path}:14: tasks.second.nees: unknown field 'nees'; did you mean 'needs'?",)
+    assert caught.value.problems == (f"{path}:13: tasks.second.nees: unknown field 'nees'; did you mean 'needs'?",)
 
 
 def test_unreadable_file_is_reported(tmp_path):
@@ -73,10 +72,9 @@ def test_every_problem_has_line_number():
 workflow: w
 tasks:
   a:
-    job:
-      argv:
-        - echo
-        - "{{ params.x }}"
+    argv:
+      - echo
+      - "{{ params.x }}"
   b:
     needs: [a, c]
     stage:
@@ -85,10 +83,10 @@ tasks:
         to: y
 """
     *others, last = problems(text)
-    assert last.startswith("f.yaml:12: tasks.b.stage[1]: from or to must be a URL")
+    assert last.startswith("f.yaml:11: tasks.b.stage[1]: from or to must be a URL")
     assert others == [
-        "f.yaml:7: tasks.a.job.argv[1]: params.x: the workflow has no such parameter",
-        "f.yaml:9: tasks.b.needs[1]: there is no task 'c'",
+        "f.yaml:6: tasks.a.argv[1]: params.x: the workflow has no such parameter",
+        "f.yaml:8: tasks.b.needs[1]: there is no task 'c'",
     ]
 
 
@@ -146,7 +144,7 @@ def test_only_unquoted_merge_key_merges():
 
 
 def test_numbers_in_command_are_kept_as_written():
-    text = "workflow: w\ntasks: {a: {job: {argv: [echo, 007, 1.10, 1e3, true, 12:30], env: {V: 3.10}}}}"
+    text = "workflow: w\ntasks: {a: {argv: [echo, 007, 1.10, 1e3, true, 12:30], env: {V: 3.10}}}"
     spec = load_workflow(text).plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks[0].spec
     assert spec == {"argv": ["echo", "007", "1.10", "1e3", "true", "12:30"], "env": {"V": "3.10"}}
 
@@ -208,7 +206,7 @@ def test_arbitrary_text_raises_only_validation_error(text):
     "job", ["{argv: [%s]}", "{args: [%s]}", "{env: {V: %s}}", "{before: {argv: [%s]}}", "{after: {argv: [%s]}}"]
 )
 def test_every_command_keeps_numbers_as_written(outer, job):
-    text = outer % f"{{tasks: {{a: {{job: {job}}}}}}}"
+    text = outer % f"{{tasks: {{a: {job}}}}}"
     assert parse_yaml(text % "1.10", "f")[0] == parse_yaml(text % "'1.10'", "f")[0]
 
 

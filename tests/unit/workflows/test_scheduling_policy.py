@@ -23,8 +23,8 @@ FILE = parse_scheduling_policy(
             "io": {"limits": {"name": "disk", "units": 2}},
         },
         "rules": [
-            {"when": "owner == 'bot'", "class": "urgent", "priority": 8},
-            {"when": "project like 're-*'", "class": "batch"},
+            {"when": "owner == 'bot'", "task_class": "urgent", "priority": 8},
+            {"when": "project like 're-*'", "task_class": "batch"},
         ],
     }
 )
@@ -38,20 +38,25 @@ def planned(fields: dict[str, Any], owner: str = "ada", **facts: Any) -> TaskPla
 
 
 def test_class_fills_only_unset_fields() -> None:
-    usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "start_timeout": 5})
-    assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
-    assert (own.priority, own.policy.retry.count, own.policy.start_timeout_s) == (4, 0, 5)
-    assert planned({"class": "io", "limits": "tape"}).scheduling_key == SchedulingKey(
+    usual, own = (
+        planned({"task_class": "batch"}),
+        planned({"task_class": "batch", "priority": 4, "retries": 0, "start_timeout": 5}),
+    )
+    assert (usual.priority, usual.policy.retries.count, usual.policy.retries.delay) == (2, 3, timedelta(minutes=30))
+    assert (own.priority, own.policy.retries.count, own.policy.start_timeout_s) == (4, 0, 5)
+    assert planned({"task_class": "io", "limits": "tape"}).scheduling_key == SchedulingKey(
         "job", (LimitUse("disk", 2), LimitUse("tape", 1))
     )
 
 
 def test_task_cannot_bypass_restrictions_of_its_class() -> None:
-    assert planned({"class": "io", "limits": "disk"}).scheduling_key == SchedulingKey("job", (LimitUse("disk", 2),))
+    assert planned({"task_class": "io", "limits": "disk"}).scheduling_key == SchedulingKey(
+        "job", (LimitUse("disk", 2),)
+    )
     with pytest.raises(InvalidWorkflowError, match="exceeds the maximum priority of the class batch: 6"):
-        planned({"class": "batch", "priority": 9})
+        planned({"task_class": "batch", "priority": 9})
     file = parse_scheduling_policy({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})
-    tasks = {name: job(**{"class": name}) for name in file.classes}
+    tasks = {name: job(task_class=name) for name in file.classes}
     with pytest.raises(InvalidWorkflowError, match="may not use the class urgent"):
         apply_task_classes(
             WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunAttributes("r", "eve")), file
@@ -61,15 +66,15 @@ def test_task_cannot_bypass_restrictions_of_its_class() -> None:
 def test_submission_overrides_workflow_which_overrides_first_matching_rule() -> None:
     assert planned({}, "bot", project="re-1").priority == 8
     assert planned({}, project="re-1").policy.task_class == "batch"
-    assert planned({"class": "io"}, "bot").policy.task_class == "io"
-    assert planned({"class": "io"}, "ops", task_class="urgent").priority == 9
+    assert planned({"task_class": "io"}, "bot").policy.task_class == "io"
+    assert planned({"task_class": "io"}, "ops", task_class="urgent").priority == 9
 
 
 @pytest.mark.parametrize(
     ("fields", "description"),
     [
-        ({"class": "urgent"}, "ada may not use"),
-        ({"class": "bach"}, "did you mean 'batch'"),
+        ({"task_class": "urgent"}, "ada may not use"),
+        ({"task_class": "bach"}, "did you mean 'batch'"),
         ({"priority": 7}, "maximum priority of the class default: 6"),
     ],
 )
@@ -83,7 +88,7 @@ def test_forbidden_or_unknown_class_and_excess_priority_are_rejected(fields: dic
     [
         ({"rules": [{"when": "ownr == 'a'", "priority": 1}]}, "did you mean 'owner'"),
         ({"rules": [{"when": "owner like '*'", "priority": 1}] * 2}, r"rules\[0\].when: the rule matches every run"),
-        ({"rules": [{"when": "true", "class": "bach"}]}, "did you mean 'batch'"),
+        ({"rules": [{"when": "true", "task_class": "bach"}]}, "did you mean 'batch'"),
         ({"classes": {"a": {"reserve": {"jobs": 1}}}}, "classes.a.reserve: 'jobs' is not a task queue"),
         ({"classes": {"a": {"preemptible": True}}}, "not supported yet"),
         ({"shares": {"weights": {"ada": 0}}}, "shares.weights.ada"),

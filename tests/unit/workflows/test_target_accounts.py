@@ -20,7 +20,7 @@ TARGETS_CONFIG = parse_targets_config({"targets": {"hpc": HPC, "plain": {}}})
 
 def get_key(owner, target, config=TARGETS_CONFIG, **fields):
     definition = WorkflowDefinition.parse(
-        {"workflow": "w", "tasks": {"t": {"job": {"argv": ["x"], "target": target}, **fields}}}
+        {"workflow": "w", "tasks": {"t": {"argv": ["x"], "target": target, **fields}}}
     )
     return (
         apply_targets(definition.plan({}, run=RunAttributes("0123456789abcdef", owner)), config).tasks[0].scheduling_key

@@ -27,8 +27,8 @@ TARGETS_CONFIG = parse_targets_config(
     {
         "targets": {
             "hpc": {
-                "defaults": {"memory": "2GiB", "time": "1h"},
-                "max": {"cpus": 16, "memory": "64GiB", "time": "2d"},
+                "defaults": {"memory": "2GiB", "timeout": "1h"},
+                "max": {"cpus": 16, "memory": "64GiB", "timeout": "2d"},
                 "options": {"partition": ["cpu", "gpu"]},
                 "init": ["source modules.sh"],
             },
@@ -43,7 +43,7 @@ TARGETS_CONFIG = parse_targets_config(
 
 def planned(job, config=TARGETS_CONFIG, *, given=None, **fields):
     params = dict.fromkeys(given or {}, "")
-    definition = WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": {"t": {"job": job, **fields}}})
+    definition = WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": {"t": {**job, **fields}}})
     return apply_targets(definition.plan(given or {}, run=RunAttributes("0123456789abcdef", "me")), config).tasks[0]
 
 
@@ -54,12 +54,14 @@ def get_problems(job, config=TARGETS_CONFIG, **fields):
 
 
 def test_application_is_resolved_to_its_command_on_target():
-    task = planned({"application": "gromacs", "args": ["mdrun", 3], "target": "hpc", "options": {"partition": "gpu"}})
+    task = planned(
+        {"application": "gromacs", "args": ["mdrun", 3], "target": "hpc", "target_options": {"partition": "gpu"}}
+    )
     spec = JobSpec.model_validate(json.loads(task.spec_json))
     assert spec.argv == ("gmx", "mdrun", "3")
     assert spec.setup is not None
     assert (spec.setup.init, spec.setup.modules) == (("source modules.sh",), ("gromacs/2024",))
-    assert spec.options == {"partition": "gpu"}
+    assert spec.target_options == {"partition": "gpu"}
     assert (spec.application, spec.args) == (None, ())
 
 
@@ -78,7 +80,7 @@ def test_target_defaults_fill_unset_resources():
 
 
 def test_plan_is_unchanged_without_targets_file():
-    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": {"argv": ["a"], "target": "any"}}}})
+    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"argv": ["a"], "target": "any"}}})
     plan = definition.plan({}, run=RunAttributes("0123456789abcdef", "me"))
     assert apply_targets(plan, EMPTY_TARGETS_CONFIG) == plan
     assert apply_targets(plan, EMPTY_TARGETS_CONFIG).tasks[0] is plan.tasks[0]
@@ -94,13 +96,14 @@ def test_plan_is_unchanged_without_targets_file():
         ({"application": "gromacs", "target": "plain"}, ("application: gromacs is available on hpc and local, "
 "not on plain")),
         (
-            {"argv": ["a"], "target": "hpc", "options": {"partition": "gpuu"}},
-            ("options.partition: jobs on hpc cannot use the partition 'gpuu'; allowed values: cpu, gpu; "
+            {"argv": ["a"], "target": "hpc", "target_options": {"partition": "gpuu"}},
+            ("target_options.partition: jobs on hpc cannot use the partition 'gpuu'; allowed values: cpu, gpu; "
 "did you mean 'gpu'?"),
         ),
         (
-            {"argv": ["a"], "target": "hpc", "options": {"qos": "high"}},
-            ("options.qos: jobs on hpc cannot set qos; it offers partition. An admin can add `options: {qos: [high]}` "
+            {"argv": ["a"], "target": "hpc", "target_options": {"qos": "high"}},
+            ("target_options.qos: jobs on hpc cannot set qos; it offers partition. "
+"An admin can add `options: {qos: [high]}` "
 "under `targets: hpc:` in the targets file, and apply it with `warrener admin targets apply FILE`"),
         ),
         (
@@ -114,13 +117,13 @@ def test_plan_is_unchanged_without_targets_file():
     ],
 )  # fmt: skip
 def test_request_that_target_cannot_satisfy_is_rejected_with_location(job, description):
-    assert get_problems(job) == (f"tasks.t.job.{description}",)
+    assert get_problems(job) == (f"tasks.t.{description}",)
 
 
 def test_any_option_is_accepted_only_where_that_is_allowed():
-    job = {"argv": ["a"], "options": {"partition": "main"}}
+    job = {"argv": ["a"], "target_options": {"partition": "main"}}
     task = planned(job, parse_targets_config({"allow_any_options": True}))
-    assert JobSpec.model_validate(json.loads(task.spec_json)).options == {"partition": "main"}
+    assert JobSpec.model_validate(json.loads(task.spec_json)).target_options == {"partition": "main"}
     (problem,) = get_problems(job, EMPTY_TARGETS_CONFIG)
     assert "`options: {partition: [main]}` under `targets: local:`" in problem
 
@@ -128,7 +131,6 @@ def test_any_option_is_accepted_only_where_that_is_allowed():
 def test_timeout_over_time_limit_of_target_is_rejected():
     description = "tasks.t.timeout: 3d exceeds the time limit on hpc: 2d"
     assert get_problems({"argv": ["a"], "target": "hpc"}, timeout="3d") == (description,)
-    assert get_problems({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (description,)
 
 
 def test_time_limit_bounds_sum_of_all_job_steps():
@@ -141,7 +143,7 @@ def test_time_limit_bounds_sum_of_all_job_steps():
     assert planned(job, timeout="23h")
     assert get_problems(job, timeout="1d") == (
         (
-            "tasks.t.job: timeout (1d), after.timeout and checkpoint.stop_grace_period together are 1h over the "
+            "tasks.t: timeout (1d), after.timeout and checkpoint.stop_grace_period together are 1h over the "
             "time limit "
             "on hpc (2d); lower one of them"
         ),
@@ -160,18 +162,18 @@ def test_default_timeout_and_parameters_count_towards_the_sum():
 
 def test_timeout_growth_leaves_time_for_other_job_steps():
     job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "1d5m"}}
-    task = planned(job, timeout="1h", retry={"count": 9, "grow": {"timeout": "2x"}})
-    assert task.policy.retry.grow.max.timeout.total_seconds() == 24 * 3600
+    task = planned(job, timeout="1h", retries={"count": 9, "grow": {"timeout": "2x"}})
+    assert task.policy.retries.grow.max.timeout.total_seconds() == 24 * 3600
 
 
 def test_applications_and_options_are_rejected_without_targets_file():
     (description,) = get_problems({"application": "gromacs"}, EMPTY_TARGETS_CONFIG)
     assert "`warrener admin targets apply`" in description
     (description,) = get_problems(
-        {"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG
+        {"argv": ["a"], "target": "hpc", "target_options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG
     )
     assert description.startswith(
-        "tasks.t.job.options.partition: jobs on hpc cannot set partition; it offers no options. "
+        "tasks.t.target_options.partition: jobs on hpc cannot set partition; it offers no options. "
     )
     assert "under `targets: hpc:` in the targets file" in description
 
@@ -180,17 +182,15 @@ def test_resource_limit_applies_to_parameter_values():
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "{{ params.memory }}"}}
     assert planned(job, given={"memory": "4GiB"}).spec["resources"]["memory"] == 4 * GIB
     (description,) = get_problems(job, given={"memory": "1TiB"})
-    assert description.startswith("tasks.t.job.resources.memory: 1 TiB exceeds the maximum")
+    assert description.startswith("tasks.t.resources.memory: 1 TiB exceeds the maximum")
 
 
 def test_resource_limit_applies_to_values_resolved_at_run_time():
     tasks = {
-        "first": {"job": {"argv": ["a"]}},
+        "first": {"argv": ["a"]},
         "then": {
-            "job": {
-                "application": "gromacs", "args": ["{{ tasks.first.output.x }}"], "target": "hpc",
-                "resources": {"cpus": "{{ tasks.first.output.n }}"},
-            }
+            "application": "gromacs", "args": ["{{ tasks.first.output.x }}"], "target": "hpc",
+                "resources": {"cpus": "{{ tasks.first.output.n }}"}
         },
     }  # fmt: skip
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
@@ -213,18 +213,18 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
 def test_retry_growth_stops_at_maximum_of_target():
     retry = {"count": 9, "grow": {"memory": "4x", "timeout": "10x"}}
     job = {"argv": ["a"], "target": "hpc", "resources": {"memory": "8GiB"}}
-    policy = parse_policy(planned(job, timeout="1h", retry=retry).policy.text)
+    policy = parse_policy(planned(job, timeout="1h", retries=retry).policy.text)
     tries = [frozenset({"oom"})] * 3
-    assert [policy.retry.compute_amount("memory", 8 * GIB, tries[:n]) for n in range(4)] == [
+    assert [policy.retries.compute_amount("memory", 8 * GIB, tries[:n]) for n in range(4)] == [
         8 * GIB,
         32 * GIB,
         64 * GIB,
         None,
     ]
-    assert policy.retry.compute_amount("timeout", 3600, [frozenset({"timeout"})] * 2) == 2 * 86400
+    assert policy.retries.compute_amount("timeout", 3600, [frozenset({"timeout"})] * 2) == 2 * 86400
     steps = {"count": 9, "grow": {"memory": ["16GiB", "65GiB"]}}
-    (description,) = get_problems(job, retry=steps)
-    assert description == "tasks.t.retry.grow.memory: the last step exceeds the maximum per job on hpc: 64 GiB"
+    (description,) = get_problems(job, retries=steps)
+    assert description == "tasks.t.retries.grow.memory: the last step exceeds the maximum per job on hpc: 64 GiB"
 
 
 @pytest.mark.parametrize(
@@ -233,17 +233,17 @@ def test_retry_growth_stops_at_maximum_of_target():
         ({"application": "a", "argv": ["b"]}, "has both application and a command (argv or shell); keep one of them"),
         ({"argv": ["b"], "args": ["c"]}, "args requires application; otherwise put the arguments in argv"),
         ({"argv": ["a"], "setup": {"init": ["id"]}}, "can be set only in the targets file"),
-        ({"argv": ["a"], "options": {"partition": "--uid=0"}}, "is not a valid partition"),
-        ({"argv": ["a"], "options": {"partition": "{{ run.id }}"}}, "is not a valid partition"),
-        ({"argv": ["a"], "options": {"wrap": "id"}}, "there is no option 'wrap'"),
-        ({"argv": ["a"], "options": "{{ run.id }}"}, "expected a mapping"),
+        ({"argv": ["a"], "target_options": {"partition": "--uid=0"}}, "is not a valid partition"),
+        ({"argv": ["a"], "target_options": {"partition": "{{ run.id }}"}}, "is not a valid partition"),
+        ({"argv": ["a"], "target_options": {"wrap": "id"}}, "there is no option 'wrap'"),
+        ({"argv": ["a"], "target_options": "{{ run.id }}"}, "expected a mapping"),
         ({"application": "{{ run.id }}"}, "application"),
         ({"argv": ["a"], "modules": ["-x"]}, "is not a valid module name"),
     ],
 )
 def test_workflow_cannot_set_admin_only_or_invalid_job_fields(job, description):
     with pytest.raises(InvalidWorkflowError, match=description.replace("(", r"\(").replace(")", r"\)")):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"job": job}}})
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": job}})
 
 
 def test_jobs_can_be_validated_without_parameter_values():
@@ -253,24 +253,22 @@ def test_jobs_can_be_validated_without_parameter_values():
         "target": "hpc",
         "resources": {"cpus": "{{ params.x }}"},
     }
-    definition = WorkflowDefinition.parse(
-        {"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": {"job": job}}}
-    )
+    definition = WorkflowDefinition.parse({"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": job}})
     (problem,) = validate_jobs(definition, TARGETS_CONFIG)
-    assert problem.path == ("tasks", "t", "job", "application")
+    assert problem.path == ("tasks", "t", "application")
 
 
 def test_jobs_of_sub_workflows_are_validated():
-    inner = {"inner": {"tasks": {"t": {"job": {"argv": ["a"], "target": "hcp"}}}}}
+    inner = {"inner": {"tasks": {"t": {"argv": ["a"], "target": "hcp"}}}}
     definition = WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "inner"}}})
     (problem,) = validate_sub_workflow_jobs(definition, TARGETS_CONFIG)
-    assert problem.path == ("workflows", "inner", "tasks", "t", "job", "target")
+    assert problem.path == ("workflows", "inner", "tasks", "t", "target")
 
 
 def test_shared_sub_workflows_are_validated_once():
     names = [f"w{n}" for n in range(18)]
     inner = {
-        name: {"tasks": {"job": {"job": {"argv": ["a"], "target": "hcp"}}} | {f"to-{x}": {"workflow": x} for x in rest}}
+        name: {"tasks": {"job": {"argv": ["a"], "target": "hcp"}} | {f"to-{x}": {"workflow": x} for x in rest}}
         for name, rest in ((name, names[n + 1 :]) for n, name in enumerate(names))
     }
     definition = WorkflowDefinition.load_stored(
@@ -280,7 +278,7 @@ def test_shared_sub_workflows_are_validated_once():
 
 
 def test_identical_jobs_share_one_resolved_spec():
-    tasks = {f"t{n}": {"job": {"argv": ["a"], "target": "hpc"}} for n in range(3)}
+    tasks = {f"t{n}": {"argv": ["a"], "target": "hpc"} for n in range(3)}
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan(
         {}, run=RunAttributes("0123456789abcdef", "me")
     )
@@ -297,8 +295,8 @@ PARALLEL = parse_targets_config({"targets": {"hpc": {"max": {"nodes": 4, "tasks"
     ({"resources": {"tasks": 2}}, "resources.tasks: 2 exceeds the maximum per job on local: 1"),
     ({"target": "hpc", "resources": {"nodes": 5}}, "5 exceeds the maximum per job on hpc: 4"),
     ({"target": "hpc", "resources": {"nodes": 3, "tasks": 2}}, "3 nodes need at least 3 tasks"),
-    ({"target": "hpc", "options": {"gpu": "a100"}}, "a GPU type is set, but no GPUs are requested"),
-    ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "set the GPU type in options"),
+    ({"target": "hpc", "target_options": {"gpu": "a100"}}, "a GPU type is set, but no GPUs are requested"),
+    ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "set the GPU type in target_options"),
 ])  # fmt: skip
 def test_parallel_job_that_target_cannot_run_is_rejected(job, description):
     (problem,) = get_problems({"argv": ["x"], **job}, PARALLEL)
@@ -333,14 +331,14 @@ def test_target_of_run_applies_only_to_jobs_that_name_none(config, fields, own, 
     [({"mem_per_cpu": "1G"}, "mem-per-cpu"), ({"mem": "1G"}, "`memory` in `resources`"), ({"qos": True}, "valid qos")],
 )
 def test_mistaken_batch_option_is_explained(options, advice):
-    assert advice in get_problems({"argv": ["a"], "options": options})[0]
+    assert advice in get_problems({"argv": ["a"], "target_options": options})[0]
 
 
 def test_job_overrides_default_options_one_by_one():
-    defaults = {"options": {"account": "lab", "partition": "short", "exclusive": True}}
-    tasks = {"a": {"argv": ["a"]}, "b": {"argv": ["b"], "options": {"partition": "long", "exclusive": False}}}
+    defaults = {"target_options": {"account": "lab", "partition": "short", "exclusive": True}}
+    tasks = {"a": {"argv": ["a"]}, "b": {"argv": ["b"], "target_options": {"partition": "long", "exclusive": False}}}
     definition = WorkflowDefinition.parse({"workflow": "w", "defaults": defaults, "tasks": tasks})
-    assert [task.spec["options"] for task in definition.plan({}, run=RunAttributes("0" * 16, "me")).tasks] == [
+    assert [task.spec["target_options"] for task in definition.plan({}, run=RunAttributes("0" * 16, "me")).tasks] == [
         {"account": "lab", "partition": "short", "exclusive": ""},
         {"account": "lab", "partition": "long"},
     ]

@@ -16,8 +16,8 @@ from warrener.workflows.targets_config import (
 )
 
 HPC = {
-    "defaults": {"memory": "2GiB", "time": "1h"},
-    "max": {"cpus": 128, "memory": "500GiB", "time": "2d"},
+    "defaults": {"memory": "2GiB", "timeout": "1h"},
+    "max": {"cpus": 128, "memory": "500GiB", "timeout": "2d"},
     "options": {"partition": ["batch", "gpu"], "account": ["chem1"]},
     "init": ["source /etc/profile.d/modules.sh"],
 }
@@ -109,7 +109,9 @@ def test_maximum_requires_default_that_does_not_exceed_it():
     assert description == (
         "targets.hpc: max.memory requires defaults.memory; otherwise a job that does not set it would have no limit"
     )
-    assert hpc(max={"time": "1h"}, defaults={"time": "2h"}) == ("targets.hpc: defaults.time is more than max.time",)
+    assert hpc(max={"timeout": "1h"}, defaults={"timeout": "2h"}) == (
+        "targets.hpc: defaults.timeout is more than max.timeout",
+    )
 
 
 @pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"applications": {"p": 1}}])
@@ -141,7 +143,9 @@ def test_diff_shows_change_at_end_of_long_value() -> None:
     assert (old[-6:], new[-6:]) == ('"ada"]', '"eve"]')
 
 
-@pytest.mark.parametrize("task", [{"env": {"pip": [], "target": "hcp"}}, {"argv": ["a"], "pip": [], "target": "hcp"}])
+@pytest.mark.parametrize(
+    "task", [{"environment": {"pip": [], "target": "hcp"}}, {"argv": ["a"], "pip": [], "target": "hcp"}]
+)
 def test_unknown_target_of_an_environment_is_reported_once(task):
     definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}})
     config = parse_targets_config({"targets": {"hpc": {}}})

@@ -16,7 +16,7 @@ from warrener.client.tracing.errors import convert_user_error, get_code, locate_
 from warrener.client.tracing.parameters import WorkflowParameter, list_parameters
 from warrener.client.tracing.pending import Pending, get_main_type
 from warrener.client.tracing.placeholders import UsageError, iter_fields
-from warrener.client.tracing.task_fields import OPTION_NAMES, as_list, describe, drop_empty, to_json
+from warrener.client.tracing.task_fields import ARGUMENT_NAMES, as_list, describe, drop_empty, to_json
 from warrener.client.tracing.tracer import TracedTask, WorkflowTracer
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
@@ -26,8 +26,6 @@ from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.sdk.decorators import ACTIVE_TRACER, WorkflowFunction
 from warrener.workflows.loader import inline_software_files
 from warrener.workflows.spec.params import ParamSpec, parse_params, resolve_params
-
-_WORKFLOW_OPTION_NAMES = {"on": "on_dataset", "notify": "on_failure", "workflow": "name"}
 
 
 @dataclass(frozen=True)
@@ -145,25 +143,25 @@ class WorkflowCompiler:
         job_fields = {function: packaged.get_job_fields(function) for function in functions}
         for task in tasks.values():
             if task.function is not None:
-                task.fields["job"] = {**job_fields[task.function], **task.fields["job"]}
+                task.fields.update(job_fields[task.function] | task.fields)
         return packaged.package
 
     def _build_header(self) -> dict[str, Json]:
-        concurrency, recipients = self._settings.get("concurrency"), as_list(self._settings.get("on_failure"))
-        addresses = [str(recipient).removeprefix("mailto:") for recipient in recipients]
+        concurrency = self._settings.get("concurrency")
         return drop_empty({
             "workflow": self._workflow.name,
             "description": describe(self._workflow),
             "publish": to_json(self._settings.get("publish")),
             "concurrency": None if concurrency is None else {"key": self._workflow.name, "max": concurrency},
             "max_parallel": self._settings.get("max_parallel"),
-            "notify": {"on": ["failed"], "to": addresses} if addresses else None,
+            "notify": to_json(self._settings.get("notify")),
+            "on_failure": self._settings.get("on_failure"),
         })  # fmt: skip
 
     def _build_schedule(self) -> dict[str, Json] | None:
         schedule, name = self._settings.get("schedule"), self._settings.get("logical_date")
         if schedule is None:
-            for option in ("logical_date", "timezone"):
+            for option in ("logical_date", "zone"):
                 if self._settings.get(option) is not None:
                     raise UsageError(f'{option} requires a schedule, such as schedule="0 2 * * *"')
             return None
@@ -175,24 +173,24 @@ class WorkflowCompiler:
                 **fields.get("params", {}),
                 name: "{{ logical }}" if is_time else "{{ logical | date }}",
             }
-        return fields | drop_empty({"zone": self._settings.get("timezone")})
+        return fields | drop_empty({"zone": self._settings.get("zone")})
 
     def _build_dataset_trigger(self) -> dict[str, Json] | None:
         patterns, all_params = [], []
-        for path in as_list(self._settings.get("on_dataset")):
+        for path in as_list(self._settings.get("on")):
             dataset, *segments = path.split("/")
             params = {}
             for n, segment in enumerate(segments):
                 match [*iter_fields(segment)]:
                     case [("", str(name), "")]:
-                        convert = {int: " | int", float: " | float"}.get(self._get_type(name, "on_dataset"), "")
+                        convert = {int: " | int", float: " | float"}.get(self._get_type(name, "on"), "")
                         params[name], segments[n] = f"{{{{ announcement.segments[{n}]{convert} }}}}", "*"
                     case fields if any(name is not None for _, name, _ in fields):
-                        raise UsageError('on_dataset: a placeholder must be a whole segment, as in "sales/{day}"')
+                        raise UsageError('on: a placeholder must be a whole segment, as in "sales/{day}"')
             patterns.append("/".join([dataset, *segments]))
             all_params.append(params)
         if any(params != all_params[0] for params in all_params):
-            raise UsageError("on_dataset: all data sets must have the same placeholders in the same segments")
+            raise UsageError("on: all data sets must have the same placeholders in the same segments")
         return drop_empty({"datasets": patterns, "params": all_params[0]}) if patterns else None
 
     def _get_type(self, name: str, option: str) -> Any:
@@ -224,11 +222,11 @@ class WorkflowCompiler:
         """Format a field of the definition as the line of its call and the name of its option."""
         match path:
             case ("tasks", str(name), *rest) if name in tasks:
-                field = ".".join(str(part) for part in rest if part not in ("job", "resources"))
-                option = OPTION_NAMES.get(field) or OPTION_NAMES.get(field.partition(".")[0]) or field.partition(".")[0]
+                field = next((str(part) for part in rest if part != "resources"), "")
+                option = ARGUMENT_NAMES.get(field, field)
                 return ": ".join(filter(None, (tasks[name].location, name, option)))
             case (str(name), *rest):
-                return f"{self._location}: {format_path((_WORKFLOW_OPTION_NAMES.get(name, name), *rest))}"
+                return f"{self._location}: {format_path(('name' if name == 'workflow' else name, *rest))}"
         return self._location
 
 

@@ -16,19 +16,10 @@ from warrener.core.redaction import SECRET_PREFIX
 from warrener.core.validation_messages import has_scheme
 from warrener.sdk.options import Dataset, File, TaskOptions
 from warrener.workflows.spec.software import SOFTWARE_FIELDS, merge_software
+from warrener.workflows.spec.task import merge_defaults
 
-OPTION_NAMES = {
-    "retry": "retries",
-    "retry.count": "retries",
-    "retry.delay": "retry_delay",
-    "class": "task_class",
-    "awaits": "wait_for",
-    "options": "target_options",
-    "shell": "command",
-    "argv": "command",
-    "kwargs": "arguments",
-}
-"""The options whose fields have other names, by field."""
+ARGUMENT_NAMES = {"shell": "command", "argv": "command", "kwargs": "arguments"}
+"""How errors name the fields that come from the arguments of a call. Every option has the name of its field."""
 RESULT_HOOK_SCRIPT = 'printf %s "$1" > "$WARRENER_OUTPUT"'
 _HTTP_PREFIXES = ("http://", "https://")
 _UNNAMED_FILES, _IMPLIED_FILES = "files_", "results_"
@@ -60,7 +51,7 @@ def drop_empty(fields: Mapping[str, Json]) -> dict[str, Json]:
 def apply_defaults(defaults: TaskOptions, options: TaskOptions) -> TaskOptions:
     """Return a task's options, completed with the workflow's defaults."""
     software = dict.fromkeys(SOFTWARE_FIELDS) | merge_software(defaults, options)
-    return cast("TaskOptions", {**defaults, **options, **software})
+    return cast("TaskOptions", merge_defaults(defaults, options) | software)
 
 
 def build_task_fields(options: TaskOptions, placeholders: Placeholders) -> dict[str, Json]:
@@ -70,12 +61,10 @@ def build_task_fields(options: TaskOptions, placeholders: Placeholders) -> dict[
         cache["key"] = _format(cache["key"], placeholders).template
     units = limits.items() if isinstance(limits, dict) else ((name, 1) for name in as_list(limits))
     return drop_empty({
-        "retry": to_json({"count": options.get("retries"), "delay": options.get("retry_delay")}),
-        **{name: to_json(options.get(name)) for name in ("timeout", "priority", "deadline")},
-        "class": to_json(options.get("task_class")),
+        **{name: to_json(options.get(name)) for name in ("retries", "timeout", "priority", "deadline", "task_class")},
         "cache": cache if cache is None or isinstance(cache, (bool, dict)) else {"ttl": cache},
         "limits": [{"name": _format(name, placeholders).template, "units": count} for name, count in units],
-        "awaits": [_build_condition(condition, placeholders) for condition in as_list(options.get("wait_for"))],
+        "awaits": [_build_condition(condition, placeholders) for condition in as_list(options.get("awaits"))],
         "produces": [_format(dataset, placeholders).template for dataset in as_list(options.get("produces"))],
     })  # fmt: skip
 
@@ -100,7 +89,7 @@ def build_job_fields(options: TaskOptions, placeholders: Placeholders) -> dict[s
         "env": env | secrets,
         "resources": resources,
         "target": to_json(options.get("target")),
-        "options": to_json(options.get("target_options")),
+        "target_options": to_json(options.get("target_options")),
     })  # fmt: skip
 
 
@@ -126,8 +115,8 @@ def _build_condition(condition: Any, placeholders: Placeholders) -> Json:
             for name, value in to_json(condition).items()
         }
     raise UsageError(
-        f'wait_for takes File("path"), Dataset("name/partition") or a URL, got {condition!r:.60}; '
-        "to wait for another task, use after="
+        f'awaits takes File("path"), Dataset("name/partition") or a URL, got {condition!r:.60}; '
+        "to wait for another task, use needs="
     )
 
 

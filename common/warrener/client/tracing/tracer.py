@@ -230,9 +230,7 @@ class WorkflowTracer:
             })  # fmt: skip
             if "outputs" in job:
                 fields.setdefault("cache", False)  # A function is cached only on request.
-            fields = drop_empty(
-                {"description": task_fields.describe(task), **fields, "job": {"kwargs": encoded, **job}}
-            )
+            fields = drop_empty({"description": task_fields.describe(task), **fields}) | {"kwargs": encoded, **job}
             name = self._add(task.__name__, call, fields, task.function)
             return self._create_result(name, call, Source.for_result(name), hints.get("return", Any))
 
@@ -264,7 +262,7 @@ class WorkflowTracer:
                 "temporary": task_fields.list_temporary(call.options.get("temporary"), outputs, placeholders),
                 "after": outputs and task_fields.build_result_hook(outputs),
             })  # fmt: skip
-            name = self._add(task_fields.get_program_name(command), call, {**fields, "job": {"shell": script, **job}})
+            name = self._add(task_fields.get_program_name(command), call, {**fields, "shell": script, **job})
             hint = Any if outputs is None else task_fields.get_result_type(outputs)
             root = Source.for_result(name, is_function=False).root
             source = Source(root, annotation=None if outputs is None else hint if items is None else list[hint])  # type: ignore[valid-type]
@@ -287,7 +285,7 @@ class WorkflowTracer:
             self._prefix, self._defaults = outer
 
     def _call_inline(self, function: Callable[[], Any], label: str) -> Any:
-        """Call a function that adds tasks. Instead of None, return a value with which `after=` waits for them all."""
+        """Call a function that adds tasks. Instead of None, return a value with which `needs=` waits for them all."""
         first = len(self.tasks)
         if (result := function()) is not None:
             return result
@@ -390,9 +388,9 @@ class WorkflowTracer:
         """Add the task for a call with its dependencies, and return its name."""
         name = self._make_name(task_fields.to_json(call.options.get("name")) or default_name)
         after: list[Pending] = []
-        for value in iter_leaves(call.options.get("after")):
+        for value in iter_leaves(call.options.get("needs")):
             if not isinstance(value, Pending) or not (self._use(value, after).task or get_reference(value).waits_for):
-                raise UsageError(f"after= takes the results of tasks, as in after=setup(), got {value!r:.60}")
+                raise UsageError(f"needs= takes the results of tasks, as in needs=setup(), got {value!r:.60}")
         needs: list[Json] = [{"task": call.followed, "each": True}] if call.followed else []
         needs += [{"task": switch, "case": case} for switch, case in self._branches[-1:]]
         # No template may refer to these results. The path of a file, for example, can be written out.
@@ -414,7 +412,7 @@ class WorkflowTracer:
         # The job must be able to import the classes in the values, like the other tasks.
         call = _Call(options)
         _, job, _ = self._build_fields(call, self._create_placeholders(call, {}))
-        fields = {"job": {"kwargs": {"case": case, **results}, **job}}
+        fields = {"kwargs": {"case": case, **results}, **job}
         self.tasks[name] = TracedTask(
             fields, locate_caller(self._workflow_file), choose, set(), self._branches, is_optional=True
         )

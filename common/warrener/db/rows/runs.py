@@ -109,7 +109,7 @@ class RunRow:
     While they are, the run does not finish and starts no `cleanup` or `finally` tasks.
     """
     retry_class: str | None = None
-    """The class that provides the default `retry` instead of `task_class`. If empty, each task's own class does."""
+    """The class that provides the default `retries` instead of `task_class`. If empty, each task's own class does."""
     force: bool | None = None
     """Whether the run's tasks run even if their results are cached."""
     is_triggered: bool | None = None

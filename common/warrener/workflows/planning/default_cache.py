@@ -125,7 +125,7 @@ def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowS
         "it has repeat": policy.repeats,
         "it has generates_tasks": policy.generates_tasks,
         "it has abort_on": policy.abort_on is not None,
-        "it has retry.change": bool(policy.retry.change),
+        "it has retries.change": bool(policy.retries.change),
         "it has join: any": policy.join is JoinMode.ANY,
         "it depends on the outcome of another task": any(
             need.condition not in (None, ON_EACH) and not need.condition.cases for need in task.needs if need.condition

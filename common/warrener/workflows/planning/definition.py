@@ -181,7 +181,7 @@ class WorkflowDefinition:
 
         Args:
             definition: The workflow, with the same structure as the YAML file.
-            locate: Formats the location of a problem. The default format is `tasks.plot.job.argv[2]`.
+            locate: Formats the location of a problem. The default format is `tasks.plot.argv[2]`.
             add_converters: Whether to insert the converters that are installed on this host. It must be false for a
                 definition that was derived from a stored one.
 
@@ -829,7 +829,6 @@ def _parse_task(
         spec_json=serialize_spec(spec, task.spec_path, problems),
         explicit_fields=task.explicit_fields,
         templated_limits=task.templated_limits,
-        is_short_form=task.is_short_form,
     )
     # Each item of a chained map reads the result of its own upstream item, and not that of the whole upstream map.
     followed = {graph.workflow.tasks[upstream].name for upstream in graph.files.by_task.get(n, _NO_FILES).followed}
@@ -876,4 +875,4 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
 def _varies_by_attempt(task: TaskSpec) -> bool:
     """Return whether the spec that is dispatched for a task may differ between attempts."""
     policy = task.policy
-    return bool(policy.retry.change or task.environment) or policy.repeats or policy.uses_events
+    return bool(policy.retries.change or task.environment) or policy.repeats or policy.uses_events

@@ -32,7 +32,7 @@ from warrener.workflows.planning.job_templates import can_use_job_variables, com
 from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflows.spec.data_fields import iter_data_templates
-from warrener.workflows.spec.job_forms import FILE_FIELDS, list_file_locations
+from warrener.workflows.spec.job_files import FILE_FIELDS, list_file_locations
 from warrener.workflows.spec.params import ParamSpec, validate_param_value
 from warrener.workflows.spec.secrets import find_misplaced_secrets
 from warrener.workflows.spec.task import TaskSpec
@@ -261,7 +261,7 @@ def collect_references(
     for templates, extra_names in _iter_task_templates(task):
         found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
     problems.extend(_validate_retry_changes(task, found, workflow.params))
-    if "cache" in task.data and (found.attempt or task.policy.retry.change):
+    if "cache" in task.data and (found.attempt or task.policy.retries.change):
         message = "a cached task must be the same in every attempt; do not use attempt or retry.change with cache"
         problems.append(ValidationProblem((*task.task_path, "cache"), message))
     if for_each is None or task.inherits_items:
@@ -356,10 +356,10 @@ def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
 def _validate_retry_changes(
     task: TaskSpec, references: TemplateReferences, params: Mapping[str, ParamSpec]
 ) -> Iterator[ValidationProblem]:
-    """Yield the problems of `retry.change`, which overrides parameters for retries."""
-    for cause, values in task.policy.retry.change.items():
+    """Yield the problems of `retries.change`, which overrides parameters for retries."""
+    for cause, values in task.policy.retries.change.items():
         for name, value in values.items():
-            path = (*task.task_path, "retry", "change", cause, name)
+            path = (*task.task_path, "retries", "change", cause, name)
             if name not in params:
                 yield ValidationProblem(path, "the workflow has no such parameter", name, params)
             elif references.params.isdisjoint({name, "*"}):

@@ -26,7 +26,7 @@ from warrener.core.validation_messages import (
     format_name,
     suggest_name,
 )
-from warrener.workflows.spec.job_forms import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
+from warrener.workflows.spec.job_files import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, check_declared_path
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import Template, compile_template, render_value

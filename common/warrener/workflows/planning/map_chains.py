@@ -24,7 +24,7 @@ from warrener.workflows.planning.path_patterns import (
     is_same_item,
 )
 from warrener.workflows.spec.control_flow import ForEachSpec
-from warrener.workflows.spec.job_forms import list_file_locations
+from warrener.workflows.spec.job_files import list_file_locations
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template

@@ -38,6 +38,7 @@ from warrener.workflows.planning.map_items import (
 from warrener.workflows.planning.unresolved_spec import render_spec, validate_spec
 from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflows.spec.task import format_invalid_limit_name
+from warrener.workflows.spec.task_kinds import get_spec_path
 from warrener.workflows.templates.compiler import (
     TemplateReferences,
     compile_expression,
@@ -104,9 +105,8 @@ class TaskPlan:
     """The items of a map, if they are known at submission."""
     explicit_fields: frozenset[str] = frozenset()
     templated_limits: tuple[LimitUse, ...] = ()
-    is_short_form: bool = False
     uncached_reason: str = ""
-    """See `TaskSpec` for `explicit_fields`, `templated_limits`, `is_short_form` and `uncached_reason`."""
+    """See `TaskSpec` for `explicit_fields`, `templated_limits` and `uncached_reason`."""
     file_needs: frozenset[int] = frozenset()
     """The earlier tasks that may write a file that this task reads. Some of them may be indirect dependencies."""
     inferred_needs: frozenset[int] = frozenset()
@@ -118,7 +118,7 @@ class TaskPlan:
     @property
     def spec_path(self) -> JsonPath:
         """The location of the kind-specific fields in the definition as written."""
-        return ("tasks", self.name) if self.is_short_form else ("tasks", self.name, self.kind.value)
+        return get_spec_path(self.name, self.kind)
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,7 +256,7 @@ def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:
 def _refer_to_large_params(task: ParsedTask, large: LargeParameters) -> ParsedTask:
     """Replace the large parameters in a function's arguments with references, which its worker downloads."""
     spec, used = task.plan.spec, task.references.params
-    if not used or "kwargs" not in spec or task.plan.policy.retry.change:
+    if not used or "kwargs" not in spec or task.plan.policy.retries.change:
         return task
     replaced: set[str] = set()
     spec = {**spec, "kwargs": large.replace(spec["kwargs"], replaced)}
@@ -425,7 +425,7 @@ def _build_unresolved_spec(
             else {name: params[name] for name in sorted(references.params)},
             "run": {name: context["run"][name] for name in sorted(references.run)},
         },
-        **({"attempt": True} if references.attempt or plan.policy.retry.change or plan.policy.repeats else {}),
+        **({"attempt": True} if references.attempt or plan.policy.retries.change or plan.policy.repeats else {}),
         **({"attempt": True, "run_status": {}} if uses_run_status else {}),
         **({"attempt": True, **task.data} if task.data or builder else {}),
         **{name: value for name, value in extra.items() if value is not None},

@@ -11,11 +11,9 @@ from typing import Any, TypeGuard
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value, suggest_name
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.planning.sub_workflow_validation import list_called_workflows
-from warrener.workflows.spec.job_forms import JOB_FIELDS, get_job_section, is_short_form, to_long_form
 from warrener.workflows.spec.secrets import find_secret_references
 from warrener.workflows.spec.task_kinds import COMMAND_FIELDS, DIRECTORY_FIELDS
 from warrener.workflows.spec.workflow import MAX_GENERATOR_TASKS
@@ -64,32 +62,16 @@ def _format_name_conflict(other: Json) -> str:
 def update_task_fields(definition: Mapping[str, Any], task: str, fields: Mapping[str, Json]) -> dict[str, Json]:
     """Return the definition with changed fields for one task. A value of None removes the field.
 
-    The fields of a job can be given in either form, regardless of the form in which the task is written.
-
     Raises:
         InvalidWorkflowError: If there is no such task.
     """
     tasks = definition["tasks"]
     if task not in tasks:
         raise InvalidWorkflowError([f"tasks.{task[:80]}: the run has no such task{suggest_name(task, tasks)}"])
-    current = tasks[task]
-    job = get_job_section(current)
-    if job is None or TaskKind.JOB in fields:
-        changed = _update_fields(to_long_form(current), fields)
-    else:
-        job_fields = {name: value for name, value in fields.items() if name in JOB_FIELDS}
-        if any(job_fields.get(name) is not None for name in COMMAND_FIELDS):  # A new command replaces the old one.
-            job_fields = dict.fromkeys(COMMAND_FIELDS) | job_fields
-        if not is_short_form(current):
-            job_fields = {TaskKind.JOB.value: _update_fields(job, job_fields)}
-        changed = _update_fields(
-            current, {name: fields[name] for name in fields if name not in JOB_FIELDS} | job_fields
-        )
+    if any(fields.get(name) is not None for name in COMMAND_FIELDS):  # A new command replaces the old one.
+        fields = {**dict.fromkeys(COMMAND_FIELDS), **fields}
+    changed = {name: value for name, value in {**tasks[task], **fields}.items() if value is not None}
     return {**definition, "tasks": {**tasks, task: changed}}
-
-
-def _update_fields(current: Mapping[str, Json], changes: Mapping[str, Json]) -> dict[str, Json]:
-    return {name: value for name, value in {**current, **changes}.items() if value is not None}
 
 
 def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: Json) -> dict[str, Json]:
@@ -283,7 +265,7 @@ _RESULT_NEUTRAL_FIELDS = {
     "start_timeout_s",
     "deadline_s",
     "expected_duration_s",
-    "retry",
+    "retries",
     "auto_memory",
     "on_lost",
     "on_site_lost",
@@ -350,7 +332,7 @@ def _get_structure_key(task: TaskPlan) -> tuple[object, ...]:
 
 
 def _get_kind_spec(task: TaskPlan) -> Mapping[str, Json]:
-    """Return the fields of a task's `job`, `stage` or similar section, whether or not they are rendered."""
+    """Return the kind-specific fields of a task, whether or not they are rendered."""
     fields: Mapping[str, Json] = task.spec["template"] if task.is_unresolved else task.spec
     return fields
 

@@ -23,7 +23,7 @@ from warrener.scheduling.task_policy import parse_policy
 from warrener.workflows.planning.plan import ParsedForEach, ParsedTask, TaskPlan
 from warrener.workflows.templates.compiler import NO_REFERENCES, TemplateReferences
 
-PLANNER_VERSION = 8
+PLANNER_VERSION = 9
 """Increase this whenever the stored format changes, or parsing gives a different result for a valid definition."""
 
 _REFERENCE_FIELDS = tuple(field.name for field in fields(TemplateReferences))
@@ -102,7 +102,6 @@ def _dump_shared_fields(task: ParsedTask) -> dict[str, Json]:
         slots=plan.slots,
         explicit_fields=sorted(plan.explicit_fields),
         templated_limits=plan.templated_limits,
-        is_short_form=plan.is_short_form,
         references=_dump_references(task.references),
         is_constant=task.is_constant,
         when=task.when,
@@ -126,7 +125,6 @@ def _load_shared_fields(stored: Mapping[str, Json]) -> tuple[dict[str, Json], di
         "slots": stored["slots"],
         "explicit_fields": frozenset(stored.get("explicit_fields", _EMPTY)),
         "templated_limits": tuple(map(LimitUse._make, stored.get("templated_limits", ()))),
-        "is_short_form": "is_short_form" in stored,
     }
     return plan_fields, {
         "references": _load_references(stored.get("references", {})),

@@ -70,9 +70,9 @@ def apply_target_settings(
     problems.extend(validate_resource_limits(resources, settings, path))
     problems.extend(validate_total_time(body, settings, path))
     problems.extend(_validate_task_count(resources, settings, path))
-    if "gpu" in body.get("options", ()) and not resources.get("gpus"):
+    if "gpu" in body.get("target_options", ()) and not resources.get("gpus"):
         message = "a GPU type is set, but no GPUs are requested; add `gpus` to `resources`"
-        problems.append(ValidationProblem((*path, "options", "gpu"), message))
+        problems.append(ValidationProblem((*path, "target_options", "gpu"), message))
     if resources:
         result["resources"] = resources
     setup: dict[str, Json] = {

@@ -35,7 +35,7 @@ from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflows.planning.job_templates import JobRenderer
 from warrener.workflows.planning.map_items import bind_item
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
-from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
+from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition, render_value
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget, to_text
 
@@ -189,8 +189,7 @@ def resolve_spec(
         TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
     """
     kind, task = TaskKind(unresolved_spec["kind"]), unresolved_spec["task"]
-    # The fields of a job are named without `job.`, which is correct for the short form and clear for the long form.
-    path: JsonPath = ("tasks", task) if kind is TaskKind.JOB else ("tasks", task, kind.value)
+    path = get_spec_path(task, kind)
     problems: list[ValidationProblem] = []
     context = build_context(unresolved_spec, results, item)
     context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}

@@ -5,7 +5,7 @@ workflow.py         the top-level fields, such as the name, parameters, defaults
 task.py             the fields that are common to all tasks
 task_parser.py      parses tasks, and applies the defaults
 task_kinds.py       the section for each kind of task, such as `env`, `stage`, `job` and `call`
-job_forms.py        the short and long forms of a job, and of its `inputs` and `outputs`
+job_files.py        the ways to write a job's `inputs` and `outputs`
 control_flow.py     `needs`, `for_each` and `repeat`
 placement.py        `requires`, `prefer`, `spread` and `together`
 params.py           parameters, with their types and constraints

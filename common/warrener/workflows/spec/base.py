@@ -14,9 +14,8 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 
 UNSUPPORTED_FIELDS = {
     "workflow": ("target",),
-    "task": ("pool", "wait", "gang", "preemptible"),
+    "task": ("pool", "wait", "gang", "preemptible", "user"),
     "env": (),
-    "job": ("user",),
     "approve": ("by",),
 }
 """Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
@@ -32,12 +31,8 @@ _MISPLACED_FIELD_MESSAGES = {
             name: f"'{name}' belongs at the top level, next to tasks:"
             for name in ("concurrency", "schedule", "datasets")
         },
-    },
-    "job": {
-        "site": "'site' belongs in the task, next to job:",
+        "job": "unknown field 'job'; write shell or argv, and the other fields of the job, directly on the task",
         "setup": "can be set only in the targets file; see `warrener admin targets`",
-        "environment": "write pip, conda or container for software, and env for variables",
-        **_IMAGE_MESSAGES,
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         "file_layout": "is set by Warrener; write the names in inputs and outputs",
@@ -48,7 +43,7 @@ _MISPLACED_FIELD_MESSAGES = {
         "code": "cannot be set per job; submit the code for all jobs with --dir",
     },
     "env": {
-        "site": "'site' belongs in the task, next to env:",
+        "site": "'site' belongs in the task, next to environment:",
         **dict.fromkeys(("init", "config", "pinned", "pinned_digest"), "is set by Warrener"),
     },
 }
@@ -59,7 +54,7 @@ _REJECTED_FIELD_MESSAGES = {
     for level, names in UNSUPPORTED_FIELDS.items()
 }
 _TEMPLATED_FIELDS = frozenset({"limits", "produces", "cache"})
-"""The fields outside a task's `env`, `stage`, `job` or `call` section in which templates are allowed."""
+"""The fields that all kinds of tasks share and in which templates are allowed."""
 M = TypeVar("M", bound=BaseModel)
 
 
@@ -87,7 +82,11 @@ def validate_model(
         for problem, value in convert_validation_error(error, model, path, other_fields):
             is_template = isinstance(value, str) and TEMPLATE_OPEN in value
             is_misplaced = is_template and _TEMPLATED_FIELDS.isdisjoint(problem.path[len(path) :])
-            hint = "; templates are allowed inside env, stage, job and call only" if is_misplaced else ""
+            hint = (
+                "; templates are allowed only in the fields of a job, environment, stage and call"
+                if is_misplaced
+                else ""
+            )
             problems.append(ValidationProblem(problem.path, problem.message + hint))
         return None
 
@@ -120,10 +119,9 @@ NON_TEMPLATE_FIELDS = frozenset(
     {
         "function",
         "once",
-        "time",
         "application",
         "target",
-        "options",
+        "target_options",
         "files",
         "cases",
         "kwargs",

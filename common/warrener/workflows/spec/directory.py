@@ -17,7 +17,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
 from warrener.workflows.spec.globs import to_star_pattern
-from warrener.workflows.spec.job_forms import list_paths
+from warrener.workflows.spec.job_files import list_paths
 
 WORKFLOW_DIRECTORY_FIELDS: Final = ("directory", "directory_inode", "source_paths")
 """The top-level fields that describe the workflow's directory. Sub-workflows inherit them."""

@@ -142,14 +142,14 @@ def _build_task(
 ) -> TaskSpec:
     """Return the env task of some jobs. `requires` has the requirements of all jobs without a site, by task queue."""
     first = max(jobs, key=lambda job: job.priority)
-    retry = max((job.policy.retry for job in jobs), key=lambda retry: retry.count)
+    retry = max((job.policy.retries for job in jobs), key=lambda retry: retry.count)
     common = set(first.policy.requires).intersection(*(job.policy.requires for job in jobs))
     policy = TaskPolicy(
         # The site is the only attribute that an env worker is sure to share with the job workers.
         requires=tuple(text for text in sorted(common) if parse_requirement(text).names == {"site"}),
         job_requires=tuple(sorted(requires.get(first.scheduling_key.task_queue, ()))[:MAX_PLACEMENT_RULES]),
         allow_failure=True,
-        retry=RetryPolicy().model_copy(update={"count": retry.count, "delay": retry.delay}),
+        retries=RetryPolicy().model_copy(update={"count": retry.count, "delay": retry.delay}),
         **{
             field: getattr(first.policy, field)
             for field in ("is_finally", "is_cleanup", "task_class", "run_site", "on_site_lost", "outer_workflows")

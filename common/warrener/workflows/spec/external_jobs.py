@@ -39,14 +39,14 @@ def convert_to_call(
     fields: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]
 ) -> dict[str, Json] | None:
     """Translate a task's `external` section to the `call` section that launches the job, or return None if invalid."""
-    problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
+    problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retries")
     external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
         message = "an external task always defers until the task's timeout; only {every: …} is allowed here"
         problems.append(ValidationProblem((*path, "defer"), message))
     conflicts: list[JsonPath] = [(name,) for name in ("repeat", "generates_tasks", "abort_on") if fields.get(name)]
     if isinstance(retry, dict) and "grow" in retry:
-        conflicts.append(("retry", "grow"))
+        conflicts.append(("retries", "grow"))
     problems.extend(
         ValidationProblem((*path, *subpath), "cannot be combined with external; remove it") for subpath in conflicts
     )

@@ -24,6 +24,7 @@ from pydantic_core import core_schema
 
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortFormModel
 from warrener.scheduling.retries import format_duration
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.spec.workflow import WorkflowFieldsSpec
 
 _JSON_TYPES: dict[type, str] = {str: "string", int: "integer", list: "array"}
@@ -34,28 +35,20 @@ def build_json_schema() -> JsonSchemaValue:
     """Return the JSON Schema (draft 2020-12) of a workflow file. The result is cached, so do not modify it."""
     schema = WorkflowFieldsSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
     definitions = schema.pop("$defs")
-    _add_short_form(definitions["TaskFieldsSpec"], definitions["JobSpec"])
+    _add_job_fields(definitions)
     # A sub-workflow is a workflow that takes its name from its key, or the name of a file that contains one.
     definitions["SubWorkflow"] = {**schema, "type": ["object", "string"], "required": ["tasks"]}
     schema["properties"]["workflows"]["additionalProperties"] = {"$ref": "#/$defs/SubWorkflow"}
     return {"$schema": GenerateJsonSchema.schema_dialect, **schema, "title": "Warrener workflow", "$defs": definitions}
 
 
-def _add_short_form(task: JsonSchemaValue, job: JsonSchemaValue) -> None:
-    """Change the schema of a task so that a task with a command can have the job fields directly on it."""
-    properties, job_properties = task["properties"], job["properties"]
-    has_command = {"anyOf": job["oneOf"]}
-    job_only = {name: field for name, field in job_properties.items() if name not in properties}
-    environment, variables = properties["env"], job_properties["env"]
-    description = f"{environment['description']} Next to a command: {variables['description']}"
-    properties |= job_only | {"env": {"anyOf": [environment, variables], "description": description}}
-    kinds = [{**kind, "not": has_command} if kind["required"] == ["env"] else kind for kind in task["oneOf"]]
-    task |= {
-        "oneOf": [*kinds, *job["oneOf"]],
-        "if": has_command,
-        "then": {"properties": {"env": variables}},
-        "else": {"properties": {"env": environment, **dict.fromkeys(job_only, False)}},
-    }
+def _add_job_fields(definitions: dict[str, JsonSchemaValue]) -> None:
+    """Add the fields of a job to the schema of a task. Only a task with a command can have them."""
+    task, job = definitions["TaskFieldsSpec"], JobSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
+    definitions |= job["$defs"]
+    task["properties"] |= job["properties"]
+    task["oneOf"] += job["oneOf"]
+    task |= {"if": {"anyOf": job["oneOf"]}, "else": {"properties": dict.fromkeys(job["properties"], False)}}
 
 
 class _WorkflowSchemaGenerator(GenerateJsonSchema):

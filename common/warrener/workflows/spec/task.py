@@ -68,11 +68,12 @@ from warrener.workflows.spec.task_kinds import (
     DriverSpec,
     EnvironmentTaskSpec,
     FunctionCallSpec,
-    JobSpec,
     ResourcesSpec,
     StageItemSpec,
     SwitchSpec,
     drop_auto_memory,
+    get_section_name,
+    get_spec_path,
 )
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
@@ -176,7 +177,7 @@ class TaskDefaultsSpec(SpecModel):
     """The time of day at which the result is due: `06:00`, or `06:00 Europe/Berlin`."""
     expected_duration: Duration | None = None
     """The expected run time. By default, it is estimated from earlier runs."""
-    retry: RetryPolicy = RetryPolicy()
+    retries: RetryPolicy = RetryPolicy()
     """How often, when and for which causes a failed task is retried."""
     on_lost: OnLost = "retry"
     """What happens if the task's worker is lost: the task is requeued, held for an operator, or failed."""
@@ -184,7 +185,7 @@ class TaskDefaultsSpec(SpecModel):
     """Whether the task waits or fails if its run's site becomes unavailable."""
     limits: LimitList = ()
     """Named concurrency limits that all runs share. Set their values with `warrener admin limits set`."""
-    task_class: ClassName = Field(default="", alias="class")
+    task_class: ClassName = ""
     """The task class, such as `urgent` or `batch`. It provides defaults for fields that are not set."""
     requires: RequirementList = ()
     """Conditions that the worker must meet, such as `memory >= 64GiB`."""
@@ -203,8 +204,8 @@ class WorkflowDefaultsSpec(SoftwareSpec, TaskDefaultsSpec):
     """`false` turns caching off. `true`, or options without `key`, cache every job and call that can be cached."""
     resources: Annotated[ResourcesSpec | None, BeforeValidator(drop_auto_memory)] = None
     """The resources of every job. A job's own `resources` override them one by one."""
-    options: BatchOptions = Field(default={})
-    """The batch system options of every job. A job's own `options` override them one by one."""
+    target_options: BatchOptions = Field(default={})
+    """The batch system options of every job. A job's own `target_options` override them one by one."""
 
     @field_validator("cache")
     @classmethod
@@ -240,8 +241,11 @@ class ApprovalGateSpec(ApprovalPolicy):
         return ApprovalPolicy(timeout=self.timeout, default=self.default)
 
 
-KIND_FIELDS = (*(kind.value for kind in TaskKind if kind is not TaskKind.APPROVE), EXTERNAL_FIELD)
-"""The fields that say what a task does. A task has exactly one of them, unless it has `approve.fields`."""
+KIND_FIELDS = {
+    **{get_section_name(kind): kind for kind in TaskKind if kind not in (TaskKind.JOB, TaskKind.APPROVE)},
+    EXTERNAL_FIELD: TaskKind.CALL,
+}
+"""The sections that say what a task does. A task has exactly one, unless it has a command or `approve.fields`."""
 
 
 def _require_one_kind(schema: dict[str, Any]) -> None:
@@ -252,7 +256,8 @@ def _require_one_kind(schema: dict[str, Any]) -> None:
 class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """A task.
 
-    `needs` and the `KIND_FIELDS` are validated separately, so that tasks that differ only in those share one instance.
+    `needs`, the `KIND_FIELDS` and the fields of `JobSpec` are validated separately, so that tasks that differ only in
+    those share one instance.
     """
 
     model_config = ConfigDict(json_schema_extra=_require_one_kind)
@@ -291,12 +296,10 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """The task's group. The top-level `groups` limits how many of its tasks run concurrently."""
     description: str = ""
     """A description of the task."""
-    env: Annotated[Any, JsonSchemaTypeHint(EnvironmentTaskSpec)] = None
+    environment: Annotated[Any, JsonSchemaTypeHint(EnvironmentTaskSpec)] = None
     """An environment to build in advance."""
     stage: Annotated[Any, JsonSchemaTypeHint(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
     """The files to stage in or out, in order."""
-    job: Annotated[Any, JsonSchemaTypeHint(JobSpec)] = None
-    """A command to run in the run directory. Its fields can also be written directly on the task."""
     call: Annotated[Any, JsonSchemaTypeHint(FunctionCallSpec)] = None
     """A call of a Python function in your own worker."""
     external: Annotated[Any, JsonSchemaTypeHint(ExternalJobSpec)] = None
@@ -336,7 +339,7 @@ class TaskSpec:
     inherits_items: bool = False
     """Whether the task has no `for_each` of its own, but a copy of that of a map which it follows item by item."""
     explicit_fields: frozenset[str] = frozenset()
-    """Which of `priority` and `retry` the workflow sets explicitly. A task class does not override them."""
+    """Which of `priority` and `retries` the workflow sets explicitly. A task class does not override them."""
     templated_limits: tuple[LimitUse, ...] = ()
     """The task's limits whose names contain templates. The other limits are in `scheduling_key`."""
     data: dict[str, Json] = field(default_factory=dict)
@@ -345,8 +348,6 @@ class TaskSpec:
     """The name of the task that generated this task."""
     uncached_reason: str = ""
     """Why the task is not cached, if the default would otherwise apply to it or to the tasks of its sub-workflow."""
-    is_short_form: bool = False
-    """Whether the task is a job whose fields are written directly on the task."""
     environment: str = ""
     """The name of the generated task that builds the job's software."""
     source_path: JsonPath = ()
@@ -359,14 +360,12 @@ class TaskSpec:
     @property
     def spec_path(self) -> JsonPath:
         """The location of the kind-specific fields in the definition as written."""
-        if self.is_short_form or self.source_path or self.name == PUBLISH_TASK_NAME:
+        if self.source_path or self.name == PUBLISH_TASK_NAME:
             return self.task_path
         args = self.spec.get("args")
-        return (
-            "tasks",
-            self.name,
-            EXTERNAL_FIELD if isinstance(args, dict) and TOKEN_ARGUMENT in args else self.kind.value,
-        )
+        if isinstance(args, dict) and TOKEN_ARGUMENT in args:
+            return ("tasks", self.name, EXTERNAL_FIELD)
+        return get_spec_path(self.name, self.kind)
 
 
 INHERITED_FIELD = "inherited"
@@ -431,7 +430,7 @@ def apply_inheritance(
 
     defaults = {
         name: outer_defaults[name]
-        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", "resources", "options")
+        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", "resources", "target_options")
         if name in outer_defaults
     }
     defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}
@@ -441,9 +440,9 @@ def apply_inheritance(
         defaults["requires"] = outer_defaults["requires"]
     if should_retry_whole_run(outer_defaults, task):
         # This also disables the retries of a task class. Otherwise the two retry counts would multiply.
-        defaults["retry"] = 0
-    elif "retry" in outer_defaults:
-        defaults["retry"] = outer_defaults["retry"]
+        defaults["retries"] = 0
+    elif "retries" in outer_defaults:
+        defaults["retries"] = outer_defaults["retries"]
     schedule = outer.get("schedule")
     inherited = {
         "workflows": [*outer_inherited.get("workflows", ()), outer["workflow"]],
@@ -469,9 +468,9 @@ def apply_inheritance(
 
 
 def should_retry_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json]) -> bool:
-    """Return whether `retry` applies to a sub-workflow task itself, rather than to each task of its child run."""
-    default_retry = defaults.get("retry")
-    return "retry" in task or (
+    """Return whether `retries` applies to a sub-workflow task itself, rather than to each task of its child run."""
+    default_retry = defaults.get("retries")
+    return "retries" in task or (
         isinstance(default_retry, dict) and not default_retry.keys().isdisjoint(("child", "change"))
     )
 
@@ -493,22 +492,22 @@ def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]
         yield "abort_on", f"a sub-workflow has no exit code; {advice}, or abort from a downstream task with on: failed"
     if task.together is not None and task.together.tasks:
         yield "together", "the tasks of a sub-workflow cannot be placed with tasks outside it; remove `with`"
-    retry = raw_fields.get("retry")
+    retry = raw_fields.get("retries")
     if (
         isinstance(retry, dict)
         and retry.get("on")
-        and not any(map(task.retry.should_retry, (FailureCause.ERROR, FailureCause.TIMEOUT)))
+        and not any(map(task.retries.should_retry, (FailureCause.ERROR, FailureCause.TIMEOUT)))
     ):
-        yield "retry", f"a sub-workflow fails only with the causes error and timeout; list these in `on`, or {advice}"
+        yield "retries", f"a sub-workflow fails only with the causes error and timeout; list these in `on`, or {advice}"
 
 
 def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
-    """Return `fields` with the defaults applied. `retry`, `resources` and `options` are merged field by field."""
+    """Apply defaults to `fields`. `retries`, `resources` and `target_options` are merged field by field."""
     merged = {**defaults, **fields}
-    default_retry, task_retry = (_normalize_retry(part.get("retry")) for part in (defaults, fields))
+    default_retry, task_retry = (_normalize_retry(part.get("retries")) for part in (defaults, fields))
     if default_retry is not None and task_retry is not None:
-        merged["retry"] = {**default_retry, **task_retry}
-    for name in ("resources", "options"):
+        merged["retries"] = {**default_retry, **task_retry}
+    for name in ("resources", "target_options"):
         if all(isinstance(part.get(name), dict) for part in (defaults, fields)):
             merged[name] = defaults[name] | fields[name]
     return merged

@@ -1,16 +1,17 @@
-"""The models for the kind-specific section of a task, such as `env`, `stage`, `job`, `call` and `switch`.
+"""The models for the kind-specific section of a task, such as `stage`, `call` and the fields of a job.
 
 A worker validates the payload of a dispatch with the same model that validated the definition. In a definition, strings
 may still contain templates, so the validation context `UNRENDERED_CONTEXT` skips the checks of those values. The
 rendered spec is validated again without that context.
 
-This module also defines what a job can request from its target, such as `resources: {cpus: 4, memory: 8GiB, time: 2h}`
-and `options: {partition: gpu}`.
+This module also defines what a job can request from its target, such as `resources: {cpus: 4, memory: 8GiB}`
+and `target_options: {partition: gpu}`.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from datetime import timedelta
 from pathlib import PurePosixPath
 from typing import Annotated, Any, Final, Literal, Self
@@ -38,10 +39,10 @@ from warrener.core.shell_and_paths import CACHED_ENV_VAR, build_script_command, 
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
-from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
+from warrener.core.validation_messages import JsonPath, describe_value, format_name, has_scheme, suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.messages.base import DigestText
-from warrener.scheduling.retries import DURATION_SCHEMA, PositiveDuration
+from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class, validate_object_url
 from warrener.workflows.spec.base import SpecModel, allow_templates
@@ -50,9 +51,9 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 
 
 class TaskKindSpec(SpecModel):
-    """The base class for the section that says what a task does, such as `job` or `call`, and for its parts."""
+    """The base class for the section that says what a task does, such as `stage` or `call`, and for its parts."""
 
-    model_config = ConfigDict(populate_by_name=True, json_schema_extra=allow_templates)
+    model_config = ConfigDict(json_schema_extra=allow_templates)
 
     def to_payload(self) -> dict[str, Json]:
         """Return the spec in the JSON form that is sent to a worker, omitting fields with default values."""
@@ -77,7 +78,7 @@ BATCH_OPTIONS: Final = (
 The list lets a run on a laptop find a typo. It omits the options that Warrener needs for itself, such as `array`.
 """
 _RESOURCE_BY_OPTION: Final = {
-    "mem": "memory", "time": "time", "cpus-per-task": "cpus", "nodes": "nodes", "ntasks": "tasks", "tmp": "disk",
+    "mem": "memory", "cpus-per-task": "cpus", "nodes": "nodes", "ntasks": "tasks", "tmp": "disk",
 }  # fmt: skip
 _BATCH_VALUE_PATTERN: Final = re.compile(r"[A-Za-z0-9_\[(][A-Za-z0-9_.,:+@=/&|*()\[\]-]{0,255}")
 _BATCH_FLAGS: Final = ("contiguous", "exclusive", "overcommit", "oversubscribe", "spread-job", "use-min-nodes")
@@ -85,6 +86,8 @@ _BATCH_FLAGS: Final = ("contiguous", "exclusive", "overcommit", "oversubscribe",
 
 def validate_batch_option(name: str, value: str) -> None:
     """Raise `ValueError` unless `name` is a known batch system option and `value` is valid. A flag's value is empty."""
+    if name == "time":
+        raise ValueError("time is not an option; set the task's `timeout` instead")
     if name in _RESOURCE_BY_OPTION:
         raise ValueError(f"{name} is a resource; set `{_RESOURCE_BY_OPTION[name]}` in `resources` instead")
     if name not in BATCH_OPTIONS:
@@ -95,7 +98,7 @@ def validate_batch_option(name: str, value: str) -> None:
 
 
 def parse_batch_options(value: Any) -> Any:
-    """Validate a job's `options`, and convert numbers and flags to text. Other types are left for pydantic."""
+    """Validate a job's `target_options`, and convert numbers and flags to text. Other types are left for pydantic."""
     if not isinstance(value, dict):
         return value
     options = {
@@ -144,7 +147,7 @@ def _reject_auto(value: Any) -> Any:
 
 def _require_gpu_count(value: Any) -> Any:
     if isinstance(value, dict):
-        raise ValueError("expected the number of GPUs; set the GPU type in options: {gpu: a100}")  # noqa: TRY004
+        raise ValueError("expected the number of GPUs; set the GPU type in target_options: {gpu: a100}")  # noqa: TRY004
     return value
 
 
@@ -156,31 +159,6 @@ def _validate_size_range(value: int) -> int:
     return value
 
 
-def _reject_template(value: Any) -> Any:
-    if isinstance(value, str) and TEMPLATE_OPEN in value:
-        raise ValueError("this sets the task's timeout, which cannot be a template; write a duration such as 2h")
-    return value
-
-
-_SLURM_TIME_REGEX = r"^(\d{1,4}-\d{1,2}(:[0-5]?\d){0,2}|\d{1,6}(:[0-5]?\d){1,2})$"
-
-
-def _convert_slurm_time(value: Any) -> Any:
-    """Add units to a time in a format of `sbatch --time`: `M:S`, `H:M:S`, `D-H`, `D-H:M` or `D-H:M:S`."""
-    if not isinstance(value, str) or not re.fullmatch(_SLURM_TIME_REGEX, value):
-        return value
-    numbers = re.split("[-:]", value)
-    units = "dhms" if "-" in value else "hms"[-len(numbers) :]
-    return "".join(number + unit for number, unit in zip(numbers, units, strict=False))
-
-
-_TIME_SCHEMA = DURATION_SCHEMA | {"pattern": f"{DURATION_SCHEMA['pattern']}|{_SLURM_TIME_REGEX}"}
-_TimeLimit = Annotated[
-    PositiveDuration,
-    BeforeValidator(_convert_slurm_time),
-    BeforeValidator(_reject_template),
-    WithJsonSchema(_TIME_SCHEMA, mode="validation"),
-]
 _SIZE_SCHEMA = {"type": ["string", "integer"], "pattern": SIZE_REGEX, "minimum": MIN_RESOURCE_BYTES}
 _MEMORY_SCHEMA = {"anyOf": [_SIZE_SCHEMA, {"enum": [AUTO_MEMORY]}]}
 ByteSize = Annotated[
@@ -207,8 +185,6 @@ class ResourcesSpec(TaskKindSpec):
     """The number of cluster nodes. `memory`, `gpus` and `disk` apply per node."""
     tasks: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
     """The number of processes that `srun` or `mpirun` starts, each with `cpus` cores. The default is one per node."""
-    time: _TimeLimit | None = None
-    """The batch system term for the task's `timeout`. Set only one of the two."""
 
     @model_validator(mode="after")
     def _validate_task_count(self) -> Self:
@@ -217,7 +193,7 @@ class ResourcesSpec(TaskKindSpec):
         return self
 
     def to_resources(self) -> JobResources:
-        """Return the resources in the form that a target accepts. `time` is passed separately, as the timeout."""
+        """Return the resources in the form that a target accepts."""
         return JobResources(self.cpus, self.memory, self.gpus, self.disk, self.nodes, self.tasks)
 
 
@@ -234,7 +210,7 @@ LITERAL_FIELDS = {
         "files",
         "target",
         "application",
-        "options",
+        "target_options",
         "file_layout",
         "function",
         "python",
@@ -684,10 +660,10 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     ] = ()
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""
     file_layout: SkipJsonSchema[dict[str, Json]] = Field(default={}, exclude=True)
-    """How `inputs` and `outputs` were written; see `job_forms.py`. It is not part of a dispatch."""
+    """How `inputs` and `outputs` were written; see `job_files.py`. It is not part of a dispatch."""
     target: Annotated[str, AfterValidator(_validate_target_name)] | None = None
     """The target to run on, such as a cluster. The default is any job worker that does not serve a named target."""
-    options: BatchOptions = Field(default={})
+    target_options: BatchOptions = Field(default={})
     """Options for the target's batch system. The targets file lists the allowed values."""
     setup: SkipJsonSchema[TargetSetupSpec | None] = None
     code: SkipJsonSchema[DigestText | None] = None
@@ -828,4 +804,19 @@ KIND_SPECS: dict[TaskKind, type[TaskKindSpec]] = {
     TaskKind.APPROVE: ApprovalInputSpec,
     TaskKind.DRIVER: DriverSpec,
 }
-"""The spec model for each task kind. In a workflow file, the section is named after the kind."""
+"""The spec model for each task kind."""
+
+
+def is_job(raw_task: Mapping[str, Json]) -> bool:
+    """Return whether a task, as written, has a command."""
+    return any(name in raw_task for name in COMMAND_FIELDS)
+
+
+def get_spec_path(task: str, kind: TaskKind) -> JsonPath:
+    """Return where the kind-specific fields of a task are written. Those of a job are directly on the task."""
+    return ("tasks", task) if kind is TaskKind.JOB else ("tasks", task, get_section_name(kind))
+
+
+def get_section_name(kind: TaskKind) -> str:
+    """Return the name of a task kind in workflow files, in which `env` stands for environment variables."""
+    return "environment" if kind is TaskKind.ENV else kind.value

@@ -6,7 +6,6 @@ module also assigns tasks to sites, based on the site of the run directory and t
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -48,12 +47,9 @@ from warrener.workflows.spec.control_flow import (
 )
 from warrener.workflows.spec.data_fields import DeferredCompletionSpec, apply_data_settings, parse_task_data
 from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, convert_to_call
-from warrener.workflows.spec.job_forms import (
-    JOB_FIELDS,
+from warrener.workflows.spec.job_files import (
     flatten_files,
-    is_short_form,
     resolve_temporary,
-    to_long_form,
 )
 from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.task import (
@@ -72,8 +68,10 @@ from warrener.workflows.spec.task_kinds import (
     KIND_SPECS,
     UNRENDERED_CONTEXT,
     JobSpec,
-    ResourcesSpec,
     drop_auto_memory,
+    get_section_name,
+    get_spec_path,
+    is_job,
 )
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.filters import check_cpu_limit
@@ -81,14 +79,14 @@ from warrener.workflows.templates.filters import check_cpu_limit
 
 @dataclass(frozen=True, slots=True)
 class TaskKindSpecParser:
-    """Parses the sections that say what tasks do, such as `job` or `call`, and collects their problems."""
+    """Parses the sections that say what tasks do, such as `stage` or `call`, and collects their problems."""
 
     raw_tasks: Mapping[str, Json]
     """The tasks as written in the definition."""
     problems: list[ValidationProblem]
 
     def parse(self, kind: TaskKind, raw: Json, path: JsonPath) -> dict[str, Json] | None:
-        """Validate a task's `job`, `call` or similar section, and return it unrendered, or None if it is invalid.
+        """Validate a job or a section such as `call`, and return it unrendered, or None if it is invalid.
 
         Values that contain templates are checked only after they are rendered.
         """
@@ -115,51 +113,29 @@ class TaskKindSpecParser:
     def validate_retry_growth(
         self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath, *, has_auto_memory: bool
     ) -> None:
-        """Check that the task sets each resource that its `retry.grow` increases.
+        """Check that the task sets each resource that its `retries.grow` increases.
 
         A `grow` in the workflow's defaults is not checked, because it applies only to the tasks that set the resource.
         """
-        if task.retry.grow is None or not isinstance(retry, dict) or "grow" not in retry:
+        if task.retries.grow is None or not isinstance(retry, dict) or "grow" not in retry:
             return
         resources = spec.get("resources")
         has_memory = has_auto_memory or (isinstance(resources, dict) and "memory" in resources)
         missing = {
-            "timeout": task.retry.grow.timeout and task.timeout is None and "add timeout: 10m to the task",
-            "memory": task.retry.grow.memory
+            "timeout": task.retries.grow.timeout and task.timeout is None and "add timeout: 10m to the task",
+            "memory": task.retries.grow.memory
             and not has_memory
             and "write resources: {memory: 4GiB} next to the command",
         }
         self.problems.extend(
-            ValidationProblem((*path, "retry", "grow", resource), f"the task sets no {resource} to grow; {advice}")
+            ValidationProblem((*path, "retries", "grow", resource), f"the task sets no {resource} to grow; {advice}")
             for resource, advice in missing.items()
             if advice
         )
-        steps = task.retry.grow.timeout
+        steps = task.retries.grow.timeout
         if task.timeout and isinstance(steps, tuple) and steps[0] <= task.timeout.total_seconds():
             message = "the first step must be longer than the task's timeout, which applies to the first attempt"
-            self.problems.append(ValidationProblem((*path, "retry", "grow", "timeout"), message))
-
-    def apply_time_resource(
-        self, spec: dict[str, Json], task: TaskFieldsSpec, path: JsonPath, *, has_explicit_timeout: bool
-    ) -> tuple[dict[str, Json], TaskFieldsSpec]:
-        """Move `resources.time` of the job at `path` to the task's timeout. If both are set, they must be equal."""
-        if not isinstance(spec["resources"], dict):
-            message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
-            self.problems.append(ValidationProblem((*path, "resources"), message))
-            return spec, task
-        resources = dict(spec["resources"])
-        if (number := str(resources.get("time")).strip()).replace(".", "").isdecimal():
-            message = f"{number} needs a unit, because Slurm would read it as minutes; write {number}m or {number}s"
-            self.problems.append(ValidationProblem((*path, "resources", "time"), message))
-        time = ResourcesSpec.model_validate({"time": resources.pop("time", None)}).time
-        others = {name: value for name, value in spec.items() if name != "resources"}
-        spec = others | ({"resources": resources} if resources else {})
-        if time is None:
-            return spec, task
-        if has_explicit_timeout and task.timeout not in (None, time):
-            message = "conflicts with the task's timeout, which means the same; set only one of the two"
-            self.problems.append(ValidationProblem((*path, "resources", "time"), message))
-        return spec, task.model_copy(update={"timeout": time})
+            self.problems.append(ValidationProblem((*path, "retries", "grow", "timeout"), message))
 
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
         """Validate a section except for its templated values, and return whether it is valid."""
@@ -186,10 +162,6 @@ def _is_task_list(value: Json, raw_tasks: Mapping[str, Json]) -> bool:
 
 def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
     """Return a hint with the correct syntax for an unsupported short form, or an empty string if there is none."""
-    if kind is TaskKind.JOB and isinstance(raw, str):
-        return f"; write {{shell: {json.dumps(raw[:60], ensure_ascii=False)}}}"
-    if kind is TaskKind.JOB and isinstance(raw, list):
-        return "; write {argv: […]}"
     if kind is TaskKind.CALL and isinstance(raw, str):
         return f"; write {{function: {format_name(raw)}}}"
     if kind is TaskKind.ENV and isinstance(raw, (str, list)):
@@ -203,8 +175,8 @@ TASK_NAME_RULE = NameSyntaxRule(
 )
 _SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approval task"}
 _KIND_CHOICES = ", ".join(("shell", "argv", *KIND_FIELDS))
-_JOB_ONLY_FIELDS = tuple(sorted(JOB_FIELDS - TaskFieldsSpec.model_fields.keys()))
-_SUGGESTED_JOB_FIELDS = tuple(sorted({*_JOB_ONLY_FIELDS}.intersection(list_public_fields(JobSpec))))
+_JOB_FIELDS = frozenset(JobSpec.model_fields.keys() - TaskFieldsSpec.model_fields.keys())
+_SUGGESTED_JOB_FIELDS = tuple(sorted(_JOB_FIELDS.intersection(list_public_fields(JobSpec))))
 _MAX_GROUP_COMPARISONS = 10
 """The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
 
@@ -279,9 +251,8 @@ class TaskParser:
             message = f"expected a mapping with one of {_KIND_CHOICES}, got {describe_value(raw)}{hint}"
             self.problems.append(ValidationProblem(path, message))
             return None
-        fields = self._reject_job_fields(
-            reject_unsupported_fields(to_long_form(raw), "task", path, self.problems), path
-        )
+        fields = reject_unsupported_fields(raw, "task", path, self.problems)
+        fields = self._reject_misplaced_fields(fields, path)
         input_fields = approve.get("fields") if isinstance(approve := fields.get("approve"), dict) else None
         task = self._validate_fields(fields, path)
         kind = (
@@ -307,16 +278,21 @@ class TaskParser:
             fields, task = {**fields, "call": call}, task.model_copy(update={"timeout": None, "defer": defer})
         return self._build_task(name, task, kind, fields)
 
-    def _reject_job_fields(self, fields: dict[str, Json], path: JsonPath) -> dict[str, Json]:
-        """Remove the job fields that are directly on a task that is not a job in the short form, and report them."""
-        misplaced = [name for name in fields if name in _JOB_ONLY_FIELDS]
+    def _reject_misplaced_fields(self, fields: dict[str, Json], path: JsonPath) -> dict[str, Json]:
+        """Remove and report the job fields of a task without a command, and the `environment` of a job."""
+        forbidden = {"environment"} if is_job(fields) else _JOB_FIELDS
+        misplaced = [name for name in fields if name in forbidden]
         for name in misplaced:
             if name == "after" and _is_task_list(fields[name], self.raw_tasks):
                 message = "unknown field 'after'; write needs: [TASK, …]"
-            elif TaskKind.JOB in fields:
-                message = f"'{name}' belongs in the job; move it into job:, or write all job fields on the task itself"
+            elif name == "environment":
+                message = (
+                    "a job cannot have 'environment'; write env for variables, and pip, conda or container for software"
+                )
             else:
                 message = f"only a task with a command ({', '.join(COMMAND_FIELDS)}) can have '{name}'"
+                if name == "env" and fields.keys().isdisjoint(KIND_FIELDS):
+                    message += "; to build software in advance, write environment"
             self.problems.append(ValidationProblem((*path, name), message))
         return {name: value for name, value in fields.items() if name not in misplaced}
 
@@ -325,21 +301,21 @@ class TaskParser:
     ) -> TaskSpec | None:
         path: JsonPath = ("tasks", name)
         spec_parser = TaskKindSpecParser(self.raw_tasks, self.problems)
-        is_short = is_short_form(self.raw_tasks[name])
-        spec_path = path if is_short or kind is None else (*path, kind.value)
-        if kind is TaskKind.JOB and self.defaults.get("options") and isinstance(fields[kind], dict):
-            fields = {**fields, kind.value: merge_defaults({"options": self.defaults["options"]}, fields[kind])}
-        fields, has_auto_memory = self._apply_resource_defaults(fields) if kind is TaskKind.JOB else (fields, False)
-        spec = spec_parser.parse(kind, fields[kind], spec_path) if kind else None
-        if task is None or kind is None or spec is None:
+        if kind is None:
+            return None
+        if kind is TaskKind.JOB:
+            section, has_auto_memory = self._apply_job_defaults(fields)
+        else:
+            section, has_auto_memory = fields[get_section_name(kind)], False
+        spec = spec_parser.parse(kind, section, get_spec_path(name, kind))
+        if task is None or spec is None:
             return None
         data = parse_task_data(task, fields, kind, path, self.problems)
         spec = apply_data_settings(spec, kind, data)
-        spec_parser.validate_retry_growth(task, spec, fields.get("retry"), path, has_auto_memory=has_auto_memory)
-        if kind is TaskKind.JOB and "resources" in spec:
-            spec, task = spec_parser.apply_time_resource(
-                spec, task, spec_path, has_explicit_timeout="timeout" in fields
-            )
+        spec_parser.validate_retry_growth(task, spec, fields.get("retries"), path, has_auto_memory=has_auto_memory)
+        if not isinstance(spec.get("resources", {}), dict):
+            message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
+            self.problems.append(ValidationProblem((*path, "resources"), message))
         if kind is TaskKind.WORKFLOW:
             task = self._adapt_for_sub_workflow(task, fields, path)
         limits = merge_limit_uses(limit.to_use() for limit in (*self.inherited.limits, *task.limits))
@@ -362,7 +338,7 @@ class TaskParser:
             "groups": groups,
             "group": None if task.group in groups else task.group,
             "uses_events": bool(data),
-            "auto_memory": _get_memory_growth(task.retry.grow) if has_auto_memory else None,
+            "auto_memory": _get_memory_growth(task.retries.grow) if has_auto_memory else None,
             "outer_workflows": self.inherited.workflows,
             "requires": tuple(dict.fromkeys((*self.inherited.requires, *task.requires))),
         }
@@ -386,25 +362,25 @@ class TaskParser:
             for_each,
             cleanup_of,
             task.repeat,
-            explicit_fields=frozenset(task.model_fields_set & {"priority", "retry"}),
+            explicit_fields=frozenset(task.model_fields_set & {"priority", "retries"}),
             data=data,
             generated_by=task.generated_by,
             uncached_reason=CACHE_OFF_REASON if fields.get("cache") is False else "",
             templated_limits=tuple(use for use in limits if TEMPLATE_OPEN in use.name),
-            is_short_form=is_short,
         )
 
-    def _apply_resource_defaults(self, fields: Mapping[str, Json]) -> tuple[Mapping[str, Json], bool]:
-        """Return a job task's fields with the default resources and without `memory: auto`, and whether it had that."""
-        job, defaults = fields[TaskKind.JOB], dict(self.defaults.get("resources") or {})
-        if not isinstance(job, dict) or not isinstance(own := job.get("resources", {}), dict) or not (own or defaults):
-            return fields, False
-        if "timeout" in fields:
-            defaults.pop("time", None)
-        if isinstance(job.get("options"), dict) and job["options"].keys() & {"mem-per-cpu", "mem-per-gpu"}:
+    def _apply_job_defaults(self, fields: Mapping[str, Json]) -> tuple[dict[str, Json], bool]:
+        """Return a task's job fields with their defaults and without `memory: auto`, and whether it had that."""
+        job = {name: value for name, value in fields.items() if name in _JOB_FIELDS}
+        if options := self.defaults.get("target_options"):
+            job = merge_defaults({"target_options": options}, job)
+        if not isinstance(job.get("resources", {}), dict):
+            return job, False
+        defaults = dict(self.defaults.get("resources") or {})
+        if isinstance(options := job.get("target_options"), dict) and options.keys() & {"mem-per-cpu", "mem-per-gpu"}:
             defaults.pop("memory", None)
-        resources = drop_auto_memory(merged := defaults | own)
-        return {**fields, TaskKind.JOB.value: job | {"resources": resources}}, len(resources) < len(merged)
+        resources = drop_auto_memory(merged := defaults | job.pop("resources", {}))
+        return job | ({"resources": resources} if resources else {}), len(resources) < len(merged)
 
     def _adapt_for_sub_workflow(
         self, task: TaskFieldsSpec, fields: Mapping[str, Json], path: JsonPath
@@ -415,10 +391,10 @@ class TaskParser:
         )
         if "timeout" not in fields:
             task = task.model_copy(update={"timeout": None})
-        # An update marks the field as explicitly set, and an explicit `retry` disables the retries of the task's class.
-        if "retry" not in task.model_fields_set or should_retry_whole_run(self.defaults, fields):
+        # An update marks the field as explicitly set, and explicit `retries` replace those of the task's class.
+        if "retries" not in task.model_fields_set or should_retry_whole_run(self.defaults, fields):
             return task
-        return task.model_copy(update={"retry": RetryPolicy()})
+        return task.model_copy(update={"retries": RetryPolicy()})
 
     def _is_misspelled_group(self, group: str) -> bool:
         """Return whether an undeclared group name resembles a declared one. Only the first few names are checked."""
@@ -432,9 +408,13 @@ class TaskParser:
 
     def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:
         """Validate the fields that all kinds of tasks share, except `needs`. The result is cached."""
-        common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in KIND_FIELDS}
+        common_fields = {
+            name: value
+            for name, value in fields.items()
+            if name != "needs" and name not in KIND_FIELDS and name not in _JOB_FIELDS
+        }
         text = repr(common_fields)
-        defaults = {name: value for name, value in self.defaults.items() if name not in ("resources", "options")}
+        defaults = {name: value for name, value in self.defaults.items() if name not in ("resources", "target_options")}
         validated = self._fields_cache.get(text) or validate_model(
             TaskFieldsSpec, merge_defaults(defaults, common_fields), path, self.problems, _SUGGESTED_JOB_FIELDS
         )
@@ -443,11 +423,9 @@ class TaskParser:
         return validated
 
     def _get_kind(self, fields: Mapping[str, Json], path: JsonPath) -> TaskKind | None:
-        found = [name for name in KIND_FIELDS if name in fields]
+        found = _list_kind_fields(fields)
         if len(found) == 1:
-            return TaskKind.CALL if found[0] == EXTERNAL_FIELD else TaskKind(found[0])
-        if is_short_form(raw := self.raw_tasks[str(path[-1])]):
-            found[found.index(TaskKind.JOB)] = next(name for name in COMMAND_FIELDS if name in raw)
+            return KIND_FIELDS.get(found[0], TaskKind.JOB)
         detail = f"has {' and '.join(found)}" if found else "has none"
         if not found and "approve" in fields:
             detail += "; put approve on the task that has to wait, or request values with approve: {fields: …}"
@@ -461,7 +439,7 @@ class TaskParser:
     def _validate_approval_fields(self, fields: Mapping[str, Json], input_fields: Json, path: JsonPath) -> TaskKind:
         """Validate the input fields of an approval. The response is the task's output, so it can do no other work."""
         fields_path = (*path, TaskKind.APPROVE.value, "fields")
-        if found := [name for name in KIND_FIELDS if name in fields]:
+        if found := _list_kind_fields(fields):
             message = (
                 f"the response is the task's output, so the task cannot also have {found[0]}; move that to another task"
             )
@@ -481,16 +459,21 @@ class TaskParser:
         return TaskKind.APPROVE
 
 
+def _list_kind_fields(fields: Mapping[str, Json]) -> list[str]:
+    """Return the fields that say what a task does. Several commands count as one, because `JobSpec` reports them."""
+    return [name for name in COMMAND_FIELDS if name in fields][:1] + [name for name in KIND_FIELDS if name in fields]
+
+
 def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -> Iterator[tuple[str, str]]:
     """Yield each field that conflicts with another field of the task, with an error message."""
     if task.site and kind not in SITE_BOUND_KINDS:
-        yield "site", "allowed only for env, stage and job tasks; a sub-workflow sets its site at its own top level"
+        yield "site", "allowed only for jobs, stage and environment; a sub-workflow sets its site at its top level"
     if task.sets_result and not is_finally:
         yield "sets_result", "only a finally task can decide the outcome of the run"
     if task.for_each is not None and kind in _SINGLE_SHOT_KINDS:
         yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} runs only once; put for_each on a downstream task"
     if task.repeat is not None and (task.for_each is not None or kind in _SINGLE_SHOT_KINDS):
-        yield "repeat", "allowed only for env, stage, job, call and workflow tasks, and not together with for_each"
+        yield "repeat", "allowed only for jobs, environment, stage, call and workflow, and not together with for_each"
     if task.generates_tasks and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
         yield "generates_tasks", "cannot be combined with for_each, repeat, a switch or an approval task"
     if task.cleanup and is_finally:
@@ -509,7 +492,7 @@ def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.Tas
 
 
 def _get_memory_growth(grow: RetryResourceGrowth | None) -> RetryResourceGrowth:
-    """Return how `memory: auto` grows: as `retry.grow` says, and otherwise by doubling."""
+    """Return how `memory: auto` grows: as `retries.grow` says, and otherwise by doubling."""
     if grow is None:
         return RetryResourceGrowth.model_validate({"memory": "2x"})
     return grow.model_copy(update={"memory": grow.memory or 2.0})
@@ -524,7 +507,7 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         start_timeout_from=task.start_timeout_from,
         deadline_at=task.deadline_at,
         expected_duration_s=_to_seconds(task.expected_duration),
-        retry=task.retry,
+        retries=task.retries,
         on_lost=task.on_lost,
         on_site_lost=task.on_site_lost,
         allows_cross_site=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),

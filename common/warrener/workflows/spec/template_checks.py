@@ -16,12 +16,12 @@ from contextlib import suppress
 from typing import Any
 
 from warrener.core.json_utils import Json, dump_json_unicode
+from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
 from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS
-from warrener.workflows.spec.job_forms import is_short_form
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
-from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
+from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, JobSpec, get_section_name
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template, find_template, iter_strings
 from warrener.workflows.templates.filters import TemplateError
@@ -40,9 +40,11 @@ def _mark_rendered(*names: str) -> dict[str, str]:
 
 _AWAITS_FIELDS = _mark_rendered(*CONDITION_TEMPLATE_FIELDS, "match")
 _TASK_FIELDS: FieldTree = {
+    **_mark_rendered(*JobSpec.model_fields.keys() - LITERAL_FIELDS[TaskKind.JOB]),
     **{
-        kind.value: _mark_rendered(*model.model_fields.keys() - LITERAL_FIELDS[kind])
+        get_section_name(kind): _mark_rendered(*model.model_fields.keys() - LITERAL_FIELDS[kind])
         for kind, model in KIND_SPECS.items()
+        if kind is not TaskKind.JOB
     },
     **_mark_rendered("stage", "params", "when", "limits", "produces"),
     "switch": {"on": _RENDERED},
@@ -112,8 +114,8 @@ def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
     elif not isinstance(for_each, dict):
         field_tree["for_each"] = _RENDERED
     if task.get("generates_tasks"):  # The task's program generates tasks, which contain templates of their own.
-        field_tree["job"] = {**field_tree["job"], "files": _EXEMPT}
-    return {**field_tree, **field_tree["job"]} if is_short_form(task) else field_tree
+        field_tree["files"] = _EXEMPT
+    return field_tree
 
 
 def _search(

@@ -12,6 +12,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, ValidationError
+from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
@@ -149,9 +150,9 @@ class WorkflowFieldsSpec(SpecModel):
     """The code package with the files of all jobs. `--dir` sets this field."""
     directory: DirectoryPath | None = None
     """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
-    directory_inode: int | None = Field(default=None, ge=0, strict=True)
+    directory_inode: SkipJsonSchema[int | None] = Field(default=None, ge=0, strict=True)
     """Lets workers verify that they see the same directory as the client. The client sets this field."""
-    source_paths: tuple[str, ...] = Field(default=(), max_length=MAX_SOURCE_PATHS)
+    source_paths: SkipJsonSchema[tuple[str, ...]] = Field(default=(), max_length=MAX_SOURCE_PATHS)
     """The paths in the directory that the jobs are known to read. The client sets this field."""
     publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
     """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
@@ -161,7 +162,7 @@ class WorkflowFieldsSpec(SpecModel):
     """The email addresses and webhooks that are notified when a run fails, ends or is late."""
     site: SiteName = ""
     """The site that holds the run directory. Defaults to the site of the first task."""
-    task_class: ClassName = Field(default="", alias="class")
+    task_class: ClassName = ""
     """The default class of the workflow's tasks."""
     concurrency: RunConcurrencySpec | None = None
     """Limits the number of active runs with the same key."""
@@ -244,7 +245,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     others = {name: value for name, value in header.defaults.items() if name not in SOFTWARE_FIELDS}
     if software := merge_software({}, header.defaults):
         software = TaskKindSpecParser({}, problems).parse(TaskKind.ENV, software, ("defaults",)) or {}
-    defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | others, problems)
+    defaults = parse_defaults(({"task_class": header.task_class} if header.task_class else {}) | others, problems)
     default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
     parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
     tasks = (*map(parser.parse, header.tasks), *_build_publish_task(header, problems))

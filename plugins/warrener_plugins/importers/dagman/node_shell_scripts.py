@@ -281,22 +281,22 @@ def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Jso
     """Return a definition that runs a sub-workflow between the node's `before` and `after` scripts."""
     tasks: dict[str, Json] = {}
     if before := parts.get("before"):
-        tasks["pre"] = {"job": {"shell": before["shell"], "env": dict(DAG_DIR_ENV)}}
+        tasks["pre"] = {"shell": before["shell"], "env": dict(DAG_DIR_ENV)}
         if "skip_exit" in before:
             tasks["pre"]["abort_on"] = {"exit": before["skip_exit"], "as": "succeeded"}
     tasks["dag"] = build_sub_workflow_task(workflow)
     if before:  # DAGMan keeps the finished nodes of a failed sub-DAG, even though its PRE script runs again.
-        tasks["dag"] = {"needs": ["pre"], "retry": {"child": "always_resume"}, **build_sub_workflow_task(workflow)}
+        tasks["dag"] = {"needs": ["pre"], "retries": {"child": "always_resume"}, **build_sub_workflow_task(workflow)}
     if after := parts.get("after"):
         job = {"shell": after["shell"], "env": DAG_DIR_ENV | _RETURN_ENV}
         # A cleanup task waits only for direct dependents, so `post` must also depend on `pre`.
         needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
-        tasks["post"] = {"needs": needs, "handles_failure": True, "job": job}
+        tasks["post"] = {"needs": needs, "handles_failure": True, **job}
     first = next(iter(tasks))
     tasks["restart"] = {
         "description": f"Makes a retry restart from {first}",
         "cleanup": {"of": first},
-        "job": dict(NOOP_JOB),
+        **NOOP_JOB,
     }
     if not before:  # A failed sub-DAG is retried in any case, and must keep its finished nodes.
         tasks["restart"]["when"] = "tasks.dag.state == 'succeeded'"

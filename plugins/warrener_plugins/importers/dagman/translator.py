@@ -200,11 +200,11 @@ class _DagTaskBuilder:
         name, node = self._names[graph_node.name], graph_node.node
         task: dict[str, Json] = {} if name == graph_node.name else {"description": graph_node.name}
         if graph_node.done:
-            return {**task, "job": dict(NOOP_JOB)}
+            return {**task, **NOOP_JOB}
         if graph_node.needs:
             task["needs"] = self._build_needs(graph_node)
         if node.node_type is DagNodeType.JOIN:
-            return {**task, "job": dict(NOOP_JOB)}
+            return {**task, **NOOP_JOB}
         self._add_policy(graph_node, task)
         if node.node_type is DagNodeType.FINAL and self._has_work:
             task["sets_result"] = True
@@ -244,7 +244,7 @@ class _DagTaskBuilder:
     def _add_retry(
         self, line: SourceLocation, retries: DagRetryRule, graph_node: FlattenedDagNode, task: dict[str, Json]
     ) -> None:
-        """Translate a node's RETRY command to the task's `retry` field.
+        """Translate a node's RETRY command to the task's `retries` field.
 
         As in DAGMan, a failure of the node's PRE or POST script also causes a retry.
         """
@@ -263,7 +263,7 @@ class _DagTaskBuilder:
                 retry["on"] = [*retry.get("on", _DEFAULT_RETRY_CAUSES), hook]
         if retries.unless_exit and not graph_node.sub_dag:
             retry["not_on"] = [f"exit:{to_shell_exit_code(retries.unless_exit)}"]
-        task["retry"] = count if len(retry) == 1 else retry
+        task["retries"] = count if len(retry) == 1 else retry
 
     def _build_scripts(self, graph_node: FlattenedDagNode) -> dict[str, Json]:
         """Return the scripts of a node as the `before` and `after` fields of a job."""
@@ -308,7 +308,7 @@ class _DagTaskBuilder:
         if graph_node.node.node_type is DagNodeType.FINAL and "env" in job:
             job["env"] |= FINAL_ENV if self._has_work else dict.fromkeys(FINAL_ENV, "0")
         self._translator.charge_script_bytes(*_list_scripts(job))
-        return {"job": job}
+        return job
 
     def _build_command(self, graph_node: FlattenedDagNode) -> dict[str, Json]:
         """Return the job of a node without its scripts."""

@@ -28,7 +28,7 @@ _EPILOG = r"""
   classes:
     urgent: {reserve: {job: 2}, allow: \[ops]}
   rules:
-    - {when: "workflow like 'reprocess-*'", class: batch}
+    - {when: "workflow like 'reprocess-*'", task_class: batch}
   shares: {by: owner, weights: {ada: 3}}
 
 [bold]Examples[/bold]
@@ -153,7 +153,7 @@ def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, 
         "" if fields.priority is None else str(fields.priority),
         str(max_priority),
         "" if fields.start_timeout is None else format_duration(fields.start_timeout.total_seconds()),
-        "" if fields.retry is None else str(fields.retry.count),
+        "" if fields.retries is None else str(fields.retries.count),
         ", ".join([*slots, *(flag for flag in ("strict", "lend") if getattr(reserve, flag, False))]),
         "all" if allow is None else ", ".join(sorted(allow.owners | allow.projects)) or "by rules only",
     )

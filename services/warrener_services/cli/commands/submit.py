@@ -326,7 +326,7 @@ def _trace_for_validation(
     try:
         return load().definition
     except ParameterValueNeededError as error:
-        if workflow.settings.get("schedule") or workflow.settings.get("on_dataset"):
+        if workflow.settings.get("schedule") or workflow.settings.get("on"):
             raise
         print_stderr(f"warning: {workflow.name} can be run, but not deployed: {error}")
 

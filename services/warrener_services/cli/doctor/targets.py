@@ -234,7 +234,7 @@ async def _check_against_targets_file(
     job = Job(
         TEST_JOB_COMMAND,
         provider.site.root,
-        timeout_s=target.defaults.time.total_seconds() if target.defaults.time else None,
+        timeout_s=target.defaults.timeout.total_seconds() if target.defaults.timeout else None,
         resources=target.defaults.to_resources(),
         config=target.config,
     )

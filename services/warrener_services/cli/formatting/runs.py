@@ -72,9 +72,9 @@ def format_usage(used: ResourceUsage) -> str:
 
 
 def format_suggestion(suggested: SuggestedResourcesView) -> str:
-    """Format suggested requests as they are written in a workflow: `resources: {memory: 1.5GiB, time: 20m}`."""
+    """Format suggested requests as two lines that can be pasted into a task."""
     time = "".join(f"{n}{unit}" for n, unit in zip(divmod(suggested.time_s // 60, 60), "hm", strict=True) if n)
-    return f"resources: {{memory: {format_binary_size(suggested.memory_bytes).replace(' ', '')}, time: {time}}}"
+    return f"resources: {{memory: {format_binary_size(suggested.memory_bytes).replace(' ', '')}}}\ntimeout: {time}"
 
 
 MAX_LISTED_TASKS = 200
@@ -358,7 +358,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
         ("started", format_age(task.started_at)),
         ("took", _format_time_taken(task)),
         ("used", format_usage(task.usage) if task.usage is not None else ""),
-        ("suggest", f"{format_suggestion(task.suggested)} (from its recent runs)" if task.suggested else ""),
+        *(("suggest", line) for line in (format_suggestion(task.suggested).splitlines() if task.suggested else ())),
         (
             "reason" if task.progress and task.progress.is_waiting else "progress",
             format_attempt_progress(task.progress, running=task.state in LEASED_STATES)

@@ -225,7 +225,7 @@ def _explain_delay(task: TaskRow, attempts: Sequence[EndedAttemptRow], now: date
     if attempts and attempts[-1].transition in (TaskTransition.REPEAT, TaskTransition.REQUEUE):
         return Explanation("Will run again", f"{until} {_explain_repeat(task, attempts[-1])}.", resumes_at)
     if task.tries:
-        limit = "" if policy.auto_memory else f" of {policy.retry.count + 1}"
+        limit = "" if policy.auto_memory else f" of {policy.retries.count + 1}"
         next_try = f"try {task.tries + 1}{limit}{_explain_last_failure(task, attempts)}"
         return Explanation("Will retry", f"{until} to start {next_try}.", resumes_at)
     if policy.delay_s and task.ready_at is not None and not task.attempt:
@@ -239,7 +239,7 @@ def _explain_repeat(task: TaskRow, last: EndedAttemptRow) -> str:
     if policy.continue_exit and last.exit_code == policy.continue_exit:
         return "to resume from its checkpoint"
     if not policy.repeats or last.cause is not None:
-        return f"to start another attempt, which does not count as a retry: {format_one_line(last.message or '')}"
+        return f"to start another attempt, which does not count as a retries: {format_one_line(last.message or '')}"
     unresolved_spec = json.loads(task.spec)
     return (
         f"to start iteration {unresolved_spec['item']['iteration']:,} of at most {unresolved_spec['repeat']['max']:,}"

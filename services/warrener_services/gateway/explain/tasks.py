@@ -628,7 +628,8 @@ def _format_timeout(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
     if policy.timeout_s is None:
         return ""
     timeout_s = (
-        policy.retry.compute_amount("timeout", policy.timeout_s, list_failed_tries(task, attempts)) or policy.timeout_s
+        policy.retries.compute_amount("timeout", policy.timeout_s, list_failed_tries(task, attempts))
+        or policy.timeout_s
     )
     return f"; its timeout is {format_duration(timedelta(seconds=timeout_s))}"
 

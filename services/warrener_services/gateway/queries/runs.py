@@ -468,7 +468,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
         suggested=_build_suggested_resources(tx, row),
         limits=[use.name for use in row.limits],
         timeout_s=row.policy.timeout_s,
-        max_tries=row.policy.retry.count + 1,
+        max_tries=row.policy.retries.count + 1,
         approval_fields=_list_approval_fields(row),
         cached_from=hit.producer["run"] if hit else None,
         output=output,

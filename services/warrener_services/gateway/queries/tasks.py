@@ -129,7 +129,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         )
     failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
-    spec, retry = parse_unresolved_spec(task) or json.loads(task.spec), task.policy.retry
+    spec, retry = parse_unresolved_spec(task) or json.loads(task.spec), task.policy.retries
     if task.templated:
         try:
             budget = TemplateCostBudget()

@@ -29,7 +29,6 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
-from warrener.workflows.spec.job_forms import get_job_section
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
@@ -176,7 +175,6 @@ async def _revise_run(
     if change.task is not None:
         detail |= {"must": [change.task], "fields": change.fields}
         before = json.loads(text)["tasks"][change.task]
-        before = {**before, **(get_job_section(before) or {})}
         detail["was"]["fields"] = {name: before.get(name) for name in change.fields}
 
     def prepare(tx: Transaction) -> RunRow:

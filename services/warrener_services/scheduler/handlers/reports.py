@@ -243,7 +243,7 @@ def fail_attempt(
         return
     if continue_if_requested(tick, row, exit_code):
         return
-    retry = row.policy.retry
+    retry = row.policy.retries
     delay: timedelta | None
     if cause is FailureCause.OOM and row.policy.auto_memory is not None and cause not in retry.not_on:
         delay, growth_problem = timedelta(0), grow_auto_memory(tick, row)

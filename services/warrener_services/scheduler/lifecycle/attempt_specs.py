@@ -101,7 +101,7 @@ def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
         return dump_json(replace_memory(json.loads(spec), get_auto_memory_bytes(tick, row, attempt)))
     if not row.tries or not _can_grow(row, "memory"):
         return spec
-    return dump_json(apply_memory_growth(json.loads(spec), row.policy.retry, _list_failures(tick, row)))
+    return dump_json(apply_memory_growth(json.loads(spec), row.policy.retries, _list_failures(tick, row)))
 
 
 def build_attempt_policy(tick: Tick, row: TaskRow) -> TaskPolicy:
@@ -109,7 +109,9 @@ def build_attempt_policy(tick: Tick, row: TaskRow) -> TaskPolicy:
     policy = row.policy
     if not row.tries or policy.timeout_s is None or not _can_grow(row, "timeout"):
         return policy
-    timeout_s = policy.retry.compute_amount("timeout", policy.timeout_s, _list_failures(tick, row)) or policy.timeout_s
+    timeout_s = (
+        policy.retries.compute_amount("timeout", policy.timeout_s, _list_failures(tick, row)) or policy.timeout_s
+    )
     return policy.model_copy(update={"timeout_s": timeout_s})
 
 
@@ -143,7 +145,7 @@ def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
     )
     if initial is None:
         return None
-    grown = policy.retry.compute_amount(resource, initial, (*_list_failures(tick, row), get_failure_names(cause)))
+    grown = policy.retries.compute_amount(resource, initial, (*_list_failures(tick, row), get_failure_names(cause)))
     if grown is None:
         return f"it will not be retried, because its {resource} cannot be increased any further"
     if resource == "memory" and grown > _get_largest_worker_bytes(tick, row):
@@ -173,7 +175,7 @@ def grow_auto_memory(tick: Tick, row: TaskRow) -> str | None:
     if largest <= failed:
         return "it will not be retried, because no worker has more memory"
     if grown <= failed:
-        return "it will not be retried, because its target or `retry.grow` allows no more memory"
+        return "it will not be retried, because its target or `retries.grow` allows no more memory"
     if count_memory_retries(tick, row) >= MAX_MEMORY_RETRIES:
         return f"it will not be retried, because its memory was already increased {MAX_MEMORY_RETRIES} times"
     row.auto_memory_bytes = min(grown, largest)
@@ -181,7 +183,7 @@ def grow_auto_memory(tick: Tick, row: TaskRow) -> str | None:
 
 
 def count_memory_retries(tick: Tick, row: TaskRow) -> int:
-    """Return how often `memory: auto` has retried a task. These tries do not count against its `retry`."""
+    """Return how often `memory: auto` has retried a task. These tries do not count against its `retries`."""
     if row.policy.auto_memory is None or not row.tries:
         return 0
     return sum(FailureCause.OOM in names for names in _list_failures(tick, row))
@@ -222,7 +224,7 @@ def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
         return row.spec
     key = (row.ref, attempt)
     if key not in tick.attempts.rendered_specs:
-        retry = row.policy.retry
+        retry = row.policy.retries
         overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
         with tick.cpu.step(row):
             tick.attempts.rendered_specs[key] = render_spec(tick, row, attempt, overrides)
@@ -230,7 +232,7 @@ def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
 
 
 def _can_grow(row: TaskRow, resource: GrowableResource) -> bool:
-    grow = row.policy.retry.grow
+    grow = row.policy.retries.grow
     return grow is not None and (grow.memory if resource == "memory" else grow.timeout) is not None
 
 

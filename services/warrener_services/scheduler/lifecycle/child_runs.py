@@ -44,7 +44,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
     """
     loaded = tick.tx.runs.get_child(row.ref)
     previous = None if loaded is None else tick.runs.get_current(loaded)
-    resumes = row.policy.retry.child != "fresh"
+    resumes = row.policy.retries.child != "fresh"
     if previous is None:
         _create_child_run(tick, row)
     elif row.can_resume and previous.state in _ACTIVE_STATES:
@@ -252,7 +252,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     if row.cause == FailureCause.TIMEOUT:
         cause, outcome = FailureCause.TIMEOUT, "exceeded this task's timeout and was cancelled"
     message = f"its child run {child.id} {outcome}"
-    delay = compute_retry_delay(row.policy.retry, row.tries + 1, cause, tick.config.rng)
+    delay = compute_retry_delay(row.policy.retries, row.tries + 1, cause, tick.config.rng)
     if delay is None:
         tick.transition(row, TaskTransition.FAIL, cause=cause, message=message, tries=row.tries + 1)
     else:

@@ -115,7 +115,7 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     """
     builder = load_environment_task(tick, row)
     tries = row.tries - count_memory_retries(tick, row)
-    if builder is None or builder.state is not TaskState.SUCCEEDED or tries > row.policy.retry.count:
+    if builder is None or builder.state is not TaskState.SUCCEEDED or tries > row.policy.retries.count:
         return False
     helper = _load_task(tick, builder, builder.wait_state.helper)
     if tick.can_add_tasks and (helper is None or helper.state in FINAL_TASK_STATES):

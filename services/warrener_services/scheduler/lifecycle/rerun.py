@@ -474,7 +474,7 @@ def _reset_resume_points(tick: Tick, graph: RunGraph, rerun: set[int], discarded
 
 def _always_resumes(row: TaskRow) -> bool:
     is_unfinished = row.kind == TaskKind.WORKFLOW and row.state is not TaskState.SUCCEEDED
-    return is_unfinished and row.policy.retry.child == "always_resume"
+    return is_unfinished and row.policy.retries.child == "always_resume"
 
 
 def _restart_task(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:

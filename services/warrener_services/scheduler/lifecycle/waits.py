@@ -227,7 +227,7 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
         row.site,
         row.slots,
         body.get("resources"),
-        body.get("options"),
+        body.get("target_options"),
         placement,
     ]
     return compute_short_digest(dump_json([*constraints, row.workflow, run.owner, run.location]))

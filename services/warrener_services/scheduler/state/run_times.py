@@ -245,7 +245,7 @@ def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
     """Return an upper bound for an attempt's run time: its timeout, else its 95th percentile, else infinity."""
     policy = row.policy
     if policy.timeout_s is not None:
-        return math.inf if row.tries and policy.retry.grow and policy.retry.grow.timeout else policy.timeout_s
+        return math.inf if row.tries and policy.retries.grow and policy.retries.grow.timeout else policy.timeout_s
     seconds = get_expected_s(history, row)
     return (
         math.inf

@@ -26,7 +26,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import EdgeCondition
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row
-from warrener.workflows.spec.job_forms import may_work_in_run_dir
+from warrener.workflows.spec.job_files import may_work_in_run_dir
 from warrener_services.scheduler.state.runs import MAX_CACHED_DIGESTS, ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.activity import TickActivity, get_run_start

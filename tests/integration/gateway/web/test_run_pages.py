@@ -359,7 +359,7 @@ async def test_new_run_copies_values_that_a_form_field_would_change(ui_server: U
 
 async def test_attempts_and_cache_hits(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
-    flaky = {"shell": "echo try {{ attempt }}; test {{ attempt }} = 2", "retry": {"count": 1, "delay": "0s"}}
+    flaky = {"shell": "echo try {{ attempt }}; test {{ attempt }} = 2", "retries": {"count": 1, "delay": "0s"}}
     workflow = {"workflow": "flaky", "tasks": {"flaky": flaky, "stable": {"argv": ["true"], "cache": True}}}
     first = (await client.submit(workflow)).id
     await wait_for_run(client, first, "succeeded")

@@ -16,7 +16,7 @@ tasks:
   extract-refunds: {call: {function: warehouse.extract, args: {table: refunds, day: "{{ params.day }}"}}}
   transform:
     needs: [extract-orders, extract-customers, extract-refunds]
-    retry: {count: 1, delay: 100ms}
+    retries: {count: 1, delay: 100ms}
     call: {function: warehouse.transform, args: {day: "{{ params.day }}", currency: "{{ params.currency }}"}}
   load:
     limits: [warehouse-writers]

@@ -4,5 +4,5 @@ tasks:
   extract: {call: {function: warehouse.extract, args: {table: orders, day: yesterday}}}
   send:
     needs: [extract]
-    retry: {count: 5, delay: 12h, max_delay: 1d}
+    retries: {count: 5, delay: 12h, max_delay: 1d}
     call: {function: warehouse.send, args: {recipient: sftp.partner.example.com}}

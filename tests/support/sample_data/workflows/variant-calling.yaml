@@ -15,7 +15,7 @@ tasks:
     inputs: genome.fa
     outputs: mapped/{{ item }}.bam
     resources: {cpus: 8, memory: 16GiB}
-    retry: {count: 2, delay: 100ms, on: ["exit:74"]}
+    retries: {count: 2, delay: 100ms, on: ["exit:74"]}
     shell: bwa mem -t 8 genome.fa reads/{{ item }}.fastq.gz > {{ outputs }}
   sort:
     needs: [{task: align, each: true}]

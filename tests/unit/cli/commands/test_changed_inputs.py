@@ -20,7 +20,7 @@ def make_task(name, kind, state):
 
 
 def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
-    definition = load_workflow("workflow: w\nparams: {samples: [a], rate: 0.5}\ntasks: {t: {job: {argv: [a]}}}")
+    definition = load_workflow("workflow: w\nparams: {samples: [a], rate: 0.5}\ntasks: {t: {argv: [a]}}")
     file = tmp_path / "params.yaml"
     file.write_text("samples: [1.1, 1.10]")
     with pytest.raises(InvalidRequestError, match="put it in quotes"):

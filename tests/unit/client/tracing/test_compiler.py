@@ -23,11 +23,12 @@ from hypothesis import strategies as st
 import python_examples as examples
 from python_examples import Window, add, add_two, count_to, echo, total
 from warrener import File, InvalidWorkflowError, branch, shell, task, workflow
-from warrener.client.tracing.compiler import WorkflowCompiler
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.sdk.job import decode_argument
+from warrener.sdk.options import TaskOptions, WorkflowOptions
 from warrener.sdk.storage import ValueStore
 from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.spec.json_schema import build_json_schema
 
 RUN = RunAttributes("0123456789abcdef", "ana")
 
@@ -78,7 +79,7 @@ def test_dependencies_come_from_nested_arguments_and_from_after() -> None:
     def body() -> None:
         first, second, third = add(1), add(2), add(3)
         echo({"a": [(first,)], "b": Window(second)})  # type: ignore[arg-type]
-        echo.options(after=[third, add_two(first)], name="last")(0)
+        echo.options(needs=[third, add_two(first)], name="last")(0)
 
     assert list_edges(body) == {
         "add": set(),
@@ -97,7 +98,7 @@ def test_after_waits_for_all_tasks_of_a_workflow_that_returns_nothing() -> None:
         add(1)
         branch(echo(True), lambda: add(2))
 
-    edges = list_edges(lambda: total.options(after=inner())(1))
+    edges = list_edges(lambda: total.options(needs=inner())(1))
     assert edges["total"] == {"inner.add", "inner.echo", "inner.branch", "inner.branch-result"}
     assert edges["inner.branch-result"] == {"inner.branch", "inner.add-2"}
 
@@ -136,7 +137,7 @@ def test_branch_adds_a_job_for_its_result_only_if_that_is_used() -> None:
 def test_options_become_fields() -> None:
     def body(day: date) -> None:
         configured = echo.options(
-            retry_delay=timedelta(seconds=5),
+            retries={"delay": timedelta(seconds=5)},
             timeout="1h",
             cache="7d",
             cpus=2,
@@ -151,16 +152,16 @@ def test_options_become_fields() -> None:
             pip=["tqdm==4.66.0"],
             inputs="in/{value}.csv",
             outputs={"out": "out/{value:%Y}.csv"},
-            wait_for=["https://example.org/{value}", File("new/{value}", timeout="1h")],
+            awaits=["https://example.org/{value}", File("new/{value}", timeout="1h")],
         )
         configured(day)
         add.options(outputs="sum.txt", retries=None, pip=["tqdm==4.66.0"])(1)
 
     tasks = compile_body(body, defaults={"retries": 2})["tasks"]
-    day, job = "{{ params['day'] }}", tasks["echo"].pop("job")
+    day, job = "{{ params['day'] }}", tasks["echo"]
     assert [*tasks] == ["echo", "add"]
-    assert tasks["echo"] == {
-        "retry": {"count": 2, "delay": 5},
+    assert job == job | {
+        "retries": {"count": 2, "delay": 5},
         "timeout": "1h",
         "priority": 7,
         "deadline": 600,
@@ -169,15 +170,15 @@ def test_options_become_fields() -> None:
         "awaits": [{"http": f"https://example.org/{day}"}, {"file": f"new/{day}", "timeout": "1h"}],
     }
     assert job["env"] == {"A": "{{ 'secret\\x3a//a' }}", "DAY": day, "KEY": "secret://key"}
-    assert (job["resources"], job["target"], job["options"]) == (
+    assert (job["resources"], job["target"], job["target_options"]) == (
         {"cpus": 2, "memory": "1GiB"},
         "hpc",
         {"partition": "long"},
     )
     assert job["inputs"] == [f"in/{day}.csv", f"new/{day}"]
     assert job["outputs"] == ["out/{{ (params['day'] | date('%Y')) }}.csv"]
-    assert job["pip"] == tasks["add"]["job"]["pip"] == ["tqdm==4.66.0"]
-    assert (tasks["add"]["cache"], tasks["add"].get("retry")) == (False, None)
+    assert job["pip"] == tasks["add"]["pip"] == ["tqdm==4.66.0"]
+    assert (tasks["add"]["cache"], tasks["add"].get("retries")) == (False, None)
 
 
 def test_workflow_options_become_fields() -> None:
@@ -194,18 +195,36 @@ def test_workflow_options_become_fields() -> None:
     def report(year: int, region: str) -> None:
         echo([year, region])
 
-    assert compile_body(report, on_dataset="sales/{region}/all/{year}")["on"] == {
+    assert compile_body(report, on="sales/{region}/all/{year}")["on"] == {
         "datasets": ["sales/*/all/*"],
         "params": {"region": "{{ announcement.segments[0] }}", "year": "{{ announcement.segments[2] | int }}"},
     }
 
 
-def test_on_failure_becomes_a_notification() -> None:
-    decorated = workflow(
-        as_function(lambda: shell("true")), on_failure=["mailto:me@example.org", "https://example.org/h"]
-    )
-    notify = WorkflowCompiler(decorated).compile(None).definition["notify"]
-    assert notify == {"on": ["failed"], "to": ["me@example.org", "https://example.org/h"]}
+def test_options_have_the_names_of_the_yaml_fields() -> None:
+    schema = build_json_schema()
+
+    def list_fields(*models: str) -> set[str]:
+        forms = (schema["$defs"][model].get("anyOf", [schema["$defs"][model]])[-1] for model in models)
+        return {name for form in forms for name in form["properties"]}
+
+    task_fields = list_fields("TaskFieldsSpec", "ResourcesSpec", "ForEachSpec")
+    assert TaskOptions.__annotations__.keys() - task_fields == {"name", "secrets"}
+    workflow_fields = list_fields("SubWorkflow", "ScheduleSpec")
+    assert WorkflowOptions.__annotations__.keys() - workflow_fields == {"name", "logical_date"}
+
+
+def test_yaml_values_mean_the_same_as_options() -> None:
+    top = {"notify": {"on": ["late"], "to": "me@example.org"}, "on_failure": "stop", "max_parallel": 2}
+    fields = {
+        "retries": {"count": 2, "on": ["oom"]},
+        "task_class": "batch",
+        "awaits": [{"file": "/a"}],
+        "env": {"A": "b"},
+    }
+    definition = compile_body(lambda: shell.options(**fields)("true"), **top)
+    assert definition.items() >= top.items()
+    assert definition["tasks"]["true"] == {"shell": "true", **fields}
 
 
 def test_parameters_come_from_the_signature() -> None:
@@ -277,15 +296,15 @@ def test_text_is_data_whether_it_is_a_constant_or_a_parameter(text: str) -> None
     ("body", "message"),
     [
         (lambda: add(), "add: missing a required argument: 'a'; its parameters are: a, b"),  # noqa: PLW0108
-        (lambda: add(1, after=add(2)), r"add: .* write add.options\(after=…\)"),
+        (lambda: add(1, needs=add(2)), r"add: .* write add.options\(needs=…\)"),
         (lambda: add_two(1, 2), "add_two: too many positional arguments"),
         (lambda: add.map([1], a=1, b=1), "add: no parameter is left"),
         (lambda: add.map("abc"), "add: map takes a list of items"),
         (lambda: echo([object()]), r"echo: the argument value\[0\] has the type object"),
         (lambda: echo(add), r"echo: add is passed without being called"),
-        (lambda: add.options(after=add)(1), "add: after= takes the results of tasks"),
+        (lambda: add.options(needs=add)(1), "add: needs= takes the results of tasks"),
         (lambda: add.options(inputs="{c}.csv")(1), r"add: there is no value for \{c\}"),
-        (lambda: add.options(wait_for="a.csv")(1), "add: wait_for takes File"),
+        (lambda: add.options(awaits="a.csv")(1), "add: awaits takes File"),
         (lambda: add.options(retrys=1)(1), "TypeError: there is no option 'retrys'; did you mean 'retries'"),
         (lambda: add.options(retries=-1)(1), "add: retries: "),
         (lambda: add.options(memory="much")(1), "add: memory: "),
@@ -383,6 +402,6 @@ def test_unannotated_parameter_of_a_deployed_workflow_stays_json_as_in_a_single_
     def body(day, days):
         return echo(day), echo(days[0]), echo.map(days)
 
-    for job in (fields["job"] for fields in compile_body(body)["tasks"].values()):
+    for job in compile_body(body)["tasks"].values():
         (node,) = job["kwargs"].values()
         assert decode_argument(typed, "a", {**node, "value": "2026-12-01"}, ValueStore(tmp_path)) == "2026-12-01"

@@ -113,7 +113,7 @@ def test_paused_run_suggests_resume_command() -> None:
 
 
 def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
-    row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy=parse_policy('{"retry":{"count":2}}'))
+    row = task(tries=1, attempt=1, due_at=NOW + timedelta(seconds=185), policy=parse_policy('{"retries":{"count":2}}'))
     failed = EndedAttemptRow(RUN_ID, 0, 1, "failed", "job-a", NOW, NOW, NOW, cause="exit", exit_code=1)
     assert get_explanation(row, attempts=[failed]) == (
         "It is waiting until 12:03:05 UTC to start try 2 of 3, because the previous try exited with code 1."

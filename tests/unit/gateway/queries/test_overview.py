@@ -30,7 +30,7 @@ def get_overview(harness: EventsHarness) -> OverviewView:
 
 def fail_run(harness: EventsHarness, message: str, name: str = "w") -> str:
     harness.advance_and_settle()
-    run = harness.start_run({"a": call(retry=0)}, name=name)
+    run = harness.start_run({"a": call(retries=0)}, name=name)
     harness.finish_attempts(run, cause="error", message=message)
     return run
 
@@ -90,7 +90,7 @@ def test_queues_and_workers_show_what_waits_and_what_runs(harness: EventsHarness
 
 
 def test_host_failures_include_attempts_that_were_retried(harness: EventsHarness) -> None:
-    harness.start_run({"flaky": call(retry=1)})
+    harness.start_run({"flaky": call(retries=1)})
     harness.finish_attempts(cause="timeout", message="too slow")
     harness.advance_and_settle(seconds=20)
     harness.finish_attempts()

@@ -73,7 +73,7 @@ def test_wait_reason_of_a_queued_run_refers_to_the_run_that_holds_its_key(harnes
 @pytest.mark.parametrize(
     ("fields", "summary"),
     [
-        ({"job": {"argv": ["true"], "resources": {"gpus": 1}}}, "No worker has a GPU"),
+        ({"argv": ["true"], "resources": {"gpus": 1}}, "No worker has a GPU"),
         ({"requires": "rack == 'a1'"}, "No worker matches rack == 'a1'"),
         ({"slots": 1_000}, "No worker has 1000 slots"),
         ({"awaits": {"dataset": "sst/2026"}}, "Waiting for dataset sst/2026"),
@@ -131,12 +131,12 @@ def test_list_of_tasks_has_the_wait_reasons_of_their_own_explanations(harness: E
     tasks = {
         "limited": call(limits=["db"]),
         "stuck": call("absent.f"),
-        "retried": call(retry={"count": 1, "delay": "1h"}),
+        "retried": call(retries={"count": 1, "delay": "1h"}),
         "awaiting": call(awaits={"dataset": "sst/2026"}),
         "after-one": call(needs=["stuck"]),
         "after-two": call(needs=["stuck", "limited"]),
         "each": call("absent.f", for_each=["x"]),
-        "failed": call(retry=0, allow_failure=True),
+        "failed": call(retries=0, allow_failure=True),
     }
     run = harness.start_run(tasks)
     harness.finish_attempts(cause="exit")
@@ -151,7 +151,7 @@ def test_list_of_tasks_has_the_wait_reasons_of_their_own_explanations(harness: E
 def test_queries_for_wait_reasons_do_not_grow_with_tasks_or_child_runs(harness: EventsHarness) -> None:
     def count_queries(size: int) -> int:
         kinds = {
-            "retried": call(retry={"count": 1, "delay": "1h"}),
+            "retried": call(retries={"count": 1, "delay": "1h"}),
             "stuck": call("absent.f"),
             "after": call(needs=["stuck0"]),
         }
@@ -179,7 +179,7 @@ def test_explanation_counts_dependencies_that_it_does_not_read(harness: EventsHa
 def test_progress_from_counters_equals_progress_from_tasks(harness: EventsHarness) -> None:
     tasks = {
         "each": call(for_each=[1, 2, 3]),
-        "bad": call(needs=["each"], retry=0, for_each=[1, 2]),
+        "bad": call(needs=["each"], retries=0, for_each=[1, 2]),
         "after": call(needs=["bad"]),
     }
     run = harness.start_run(tasks)
@@ -209,7 +209,7 @@ def test_client_continues_a_search_that_the_gateway_cuts_short(
 
 def test_bulk_commands_do_what_their_dry_runs_report(harness: EventsHarness) -> None:
     client = harness.client
-    failed, succeeded, running = (harness.start_run({"a": call(retry=0)}) for _ in range(3))
+    failed, succeeded, running = (harness.start_run({"a": call(retries=0)}) for _ in range(3))
     harness.finish_attempts(failed, cause="exit")
     harness.finish_attempts(succeeded)
     ids = [failed, succeeded, running, "0" * 16]

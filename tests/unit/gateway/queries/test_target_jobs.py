@@ -87,7 +87,7 @@ def test_map_is_queued_while_its_items_are(capsys: pytest.CaptureFixture[str]) -
 @pytest.mark.parametrize("cause", ["lost", "exit"])
 @pytest.mark.parametrize("reason", ["", "Slurm takes no job now"])
 def test_earlier_attempt_keeps_its_job_but_not_its_wait(cause: str, reason: str, capsys) -> None:
-    cluster = Cluster(retry=1)
+    cluster = Cluster(retries=1)
     cluster.beat("queued", reason)
     cluster.end("failed", cause=cause)
     assert (cluster.task.job_id, cluster.task.node) == (None, None)

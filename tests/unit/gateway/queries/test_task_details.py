@@ -15,7 +15,7 @@ def harness() -> EventsHarness:
 
 
 def test_partial_output_dir_belongs_only_to_the_final_failure(harness: EventsHarness) -> None:
-    client, run = harness.client, harness.start_run({"a": call(retry=1)})
+    client, run = harness.client, harness.start_run({"a": call(retries=1)})
     harness.finish_attempts(cause="exit", message="no", partial_output_dir="/failed/1")
     assert client.get_task(run, "a").partial_output_dir is None
     harness.advance_and_settle(seconds=20)
@@ -72,6 +72,6 @@ def test_archived_run_keeps_its_workflow_and_state(harness: EventsHarness) -> No
 
 def test_requested_resources_are_known_before_a_task_starts(harness: EventsHarness) -> None:
     job = {"argv": ["true"], "resources": {"cpus": 2, "memory": "1GiB"}}
-    run = harness.start_run({"a": call(), "b": {"job": job, "needs": ["a"], "retry": 2}})
+    run = harness.start_run({"a": call(), "b": {**job, "needs": ["a"], "retries": 2}})
     task = harness.client.get_task(run, "b")
     assert (task.requested.cpus, task.requested.memory_bytes, task.max_tries) == (2, 1024**3, 3)

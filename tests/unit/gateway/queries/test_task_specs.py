@@ -18,7 +18,7 @@ def read_dispatched_spec(harness: SchedulerHarness, run: RunId, attempt: int) ->
 
 
 def test_attempt_spec_matches_what_worker_received(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": {"job": {"argv": ["run", "{{ attempt }}"]}, "retry": {"count": 2, "delay": 0}}})
+    run = harness.submit({"a": {"argv": ["run", "{{ attempt }}"], "retries": {"count": 2, "delay": 0}}})
     harness.advance(seconds=1)
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)

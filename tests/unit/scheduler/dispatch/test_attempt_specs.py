@@ -26,7 +26,7 @@ def fail_attempt(harness: SchedulerHarness, worker: FakeWorker, cause: FailureCa
 
 
 def submit(harness: SchedulerHarness, **grow: object) -> RunId:
-    return harness.submit({"a": job(timeout="1m", retry={"count": 9, "delay": 0, "grow": grow})})
+    return harness.submit({"a": job(timeout="1m", retries={"count": 9, "delay": 0, "grow": grow})})
 
 
 def test_timeout_grows_only_after_timeout_failure(harness: SchedulerHarness, worker: FakeWorker) -> None:
@@ -90,13 +90,13 @@ def test_lost_attempts_do_not_grow_timeout(harness: SchedulerHarness, worker: Fa
 
 
 def job_with_argument(text: str, **fields: object) -> dict[str, object]:
-    return {"job": {"argv": ["run", text]}, **fields}
+    return {"argv": ["run", text], **fields}
 
 
 def test_template_using_attempt_number_is_rendered_for_each_attempt(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    run = harness.submit({"a": job_with_argument("{{ run.workflow }}-{{ attempt }}", retry={"count": 2, "delay": 0})})
+    run = harness.submit({"a": job_with_argument("{{ run.workflow }}-{{ attempt }}", retries={"count": 2, "delay": 0})})
     harness.advance(seconds=1)
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
@@ -114,7 +114,7 @@ def test_template_using_attempt_number_is_rendered_for_each_attempt(
 def test_template_can_combine_attempt_number_with_upstream_outputs(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    templated_task = job_with_argument("{{ tasks.first.output }}{{ attempt }}", retry={"count": 1, "delay": 0})
+    templated_task = job_with_argument("{{ tasks.first.output }}{{ attempt }}", retries={"count": 1, "delay": 0})
     harness.submit({"first": job(), "then": templated_task})
     harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("first")), output="x"))
     harness.deliver(
@@ -130,7 +130,7 @@ def test_task_fails_if_template_cannot_be_rendered_for_later_attempt(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     run = harness.submit(
-        {"a": job_with_argument("{{ [1][attempt - 1] }}", retry={"count": 2, "delay": 0}), "b": job(needs=["a"])}
+        {"a": job_with_argument("{{ [1][attempt - 1] }}", retries={"count": 2, "delay": 0}), "b": job(needs=["a"])}
     )
     harness.advance(seconds=1)
     harness.deliver(
@@ -146,7 +146,7 @@ def test_task_fails_if_template_cannot_be_rendered_for_later_attempt(
 
 def test_failure_cause_changes_parameters_of_all_later_attempts(harness: SchedulerHarness, worker: FakeWorker) -> None:
     retry = {"count": 3, "delay": 0, "change": {"timeout": {"solver": "coarse"}}}
-    submit = harness.make_submission({"a": job_with_argument("{{ params.solver }}", retry=retry)})
+    submit = harness.make_submission({"a": job_with_argument("{{ params.solver }}", retries=retry)})
     harness.submit_and_get_reply(
         submit.model_copy(update={"workflow": {**submit.workflow, "params": {"solver": "fine"}}})
     )
@@ -159,7 +159,7 @@ def test_failure_cause_changes_parameters_of_all_later_attempts(harness: Schedul
 def test_memory_request_grows_after_out_of_memory_failure(harness: SchedulerHarness, worker: FakeWorker) -> None:
     request = {"argv": ["run"], "resources": {"memory": "1GiB", "cpus": 2}}
     run = harness.submit(
-        {"a": {"job": request, "retry": {"count": 9, "delay": 0, "grow": {"memory": "2x", "max": "3GiB"}}}}
+        {"a": {**request, "retries": {"count": 9, "delay": 0, "grow": {"memory": "2x", "max": "3GiB"}}}}
     )
     for cause in (FailureCause.EXIT, FailureCause.OOM, FailureCause.OOM):
         grant = harness.grant(worker, harness.last_dispatch())

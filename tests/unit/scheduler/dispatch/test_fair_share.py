@@ -134,7 +134,7 @@ def test_slots_are_reserved_at_each_site() -> None:
     cluster.submit(sleep_jobs(20, 99), top={"site": "east"})
     cluster.run_for(2)
     assert len(cluster.running) == 3
-    urgent = cluster.submit(sleep_jobs(1, 99), top={"site": "east", "class": "urgent"})
+    urgent = cluster.submit(sleep_jobs(1, 99), top={"site": "east", "task_class": "urgent"})
     cluster.run_for(2)
     assert cluster.list_starts(urgent)
     next(iter(cluster.running)).ends_s = 0
@@ -183,7 +183,7 @@ def test_lent_slots_are_used_by_other_classes_and_returned_as_tasks_finish() -> 
 def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None:
     cluster, (what, name) = ClusterHarness(), paused.split("=")
     cluster.set_limit("tape")
-    fields = {"class": {"class": "batch"}, "limit": {"limits": "tape"}}.get(what, {})
+    fields = {"class": {"task_class": "batch"}, "limit": {"limits": "tape"}}.get(what, {})
     paused_run = cluster.submit(sleep_jobs(300, 1, start_timeout="10s", priority=4, **fields))
     other = cluster.submit(sleep_jobs(1, 1), "you", {"workflow": "other"})
     cluster.first_scheduler.drain(what, name)

@@ -142,7 +142,7 @@ def test_call_with_limit_requires_claim(harness: SchedulerHarness) -> None:
 
 def test_task_waiting_for_retry_releases_its_limit(harness: SchedulerHarness, worker: FakeWorker) -> None:
     set_limit(harness, "licence", 1)
-    retrying_run = harness.submit({"a": job(limits=["licence"], retry={"count": 1, "delay": "1h"})})
+    retrying_run = harness.submit({"a": job(limits=["licence"], retries={"count": 1, "delay": "1h"})})
     other = harness.submit({"a": job(limits=["licence"])})
     (dispatch,) = harness.dispatches
     assert pop_dispatched_runs(harness) == [retrying_run]

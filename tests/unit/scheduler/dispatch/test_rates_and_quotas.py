@@ -26,7 +26,7 @@ def cluster() -> ClusterHarness:
 def test_task_can_keep_limit_between_attempts(cluster: ClusterHarness, keep: str, order: str) -> None:
     limit = {"name": "tape", "keep": keep}
     cluster.submit(
-        {"a": sleep_job(1, fails=True, retry={"count": 1, "delay": 6}, limits=limit), "b": sleep_job(1, limits=limit)}
+        {"a": sleep_job(1, fails=True, retries={"count": 1, "delay": 6}, limits=limit), "b": sleep_job(1, limits=limit)}
     )
     cluster.run_for(3)
     cluster.first_scheduler.crash()
@@ -143,7 +143,7 @@ class LimitFaultScenario:
         rng, keep = self.rng, self.rng.choice(("attempt", "attempt", "task", "task"))
         names = rng.choice((["tape"], ["seat"], ["tape", "seat"]))
         limits = [{"name": name, "units": rng.randint(1, LIMIT_SIZES[name]), "keep": keep} for name in names]
-        tasks = sleep_jobs(2, rng.choice((5, 10)), fails=rng.random() < 0.3, retry={"count": 1, "delay": 1}, lease=10)
+        tasks = sleep_jobs(2, rng.choice((5, 10)), fails=rng.random() < 0.3, retries={"count": 1, "delay": 1}, lease=10)
         self.runs[self.cluster.submit(tasks, top={"defaults": {"limits": limits}})] = limits
 
     def inject_fault(self) -> None:

@@ -40,7 +40,7 @@ def complete_task(harness: SchedulerHarness, worker: FakeWorker, name: str) -> C
 
 def test_job_runs_at_its_specified_site_and_receives_site_of_run_files(harness: SchedulerHarness) -> None:
     east, west = add_site_worker(harness, "east"), add_site_worker(harness, "west")
-    tasks = {"a": job(), "b": {"needs": ["a"], "site": "west", "job": FILES}, "c": {"needs": ["b"], "job": FILES}}
+    tasks = {"a": job(), "b": {"needs": ["a"], "site": "west", **FILES}, "c": {"needs": ["b"], **FILES}}
     run = submit_run(harness, tasks)
     complete_task(harness, east, "a")
     harness.deliver(east.claim(harness.last_dispatch("b")))
@@ -62,7 +62,7 @@ def test_job_lost_after_restart_has_same_ready_queue_in_memory_and_database(
 
 def test_sites_sharing_directory_need_no_file_transfer(harness: SchedulerHarness) -> None:
     east, hpc = add_site_worker(harness, "east"), add_site_worker(harness, "login", target="hpc", directory="east")
-    submit_run(harness, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
+    submit_run(harness, {"a": job(), "b": {"needs": ["a"], **(FILES | {"target": "hpc"})}})
     complete_task(harness, east, "a")
     assert complete_task(harness, hpc, "b").run_site is None
 
@@ -73,7 +73,7 @@ def test_job_for_target_is_sent_to_worker_at_site_of_run(harness: SchedulerHarne
         add_site_worker(harness, "east", target="hpc"),
         add_site_worker(harness, "west", target="hpc"),
     )
-    run = submit_run(harness, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
+    run = submit_run(harness, {"a": job(), "b": {"needs": ["a"], **(FILES | {"target": "hpc"})}})
     complete_task(harness, east, "a")
     assert harness.get_task(run, 1).worker == near.name
 
@@ -92,7 +92,7 @@ def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
         add_site_worker(harness, "east", TaskKind.STAGE),
         add_site_worker(harness, "nord", TaskKind.STAGE),
     )
-    run = submit_run(harness, {"a": {"job": FILES | {"target": "hpc"}, "cache": False}, **more}, **top)
+    run = submit_run(harness, {"a": {**(FILES | {"target": "hpc"}), "cache": False}, **more}, **top)
     grant = harness.grant(hpc, harness.last_dispatch("a"))
     assert grant.run_site == (None if site == "west" else RunSite(name=site, site_dir_id=site))
     assert harness.get_run(run).location == SiteLocation(site, site)

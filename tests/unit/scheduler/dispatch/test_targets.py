@@ -11,7 +11,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.workflows.planning.definition import WorkflowDefinition
 
-HPC_JOB = {"job": {"argv": ["true"], "target": "hpc"}}
+HPC_JOB = {"argv": ["true"], "target": "hpc"}
 
 
 def make_target_worker(target: str, name: str, site: str) -> FakeWorker:
@@ -47,7 +47,7 @@ def test_job_waits_for_worker_of_its_target(harness: SchedulerHarness, worker: F
 @pytest.mark.parametrize("name", ["HPC", "a b", "{{ params.where }}", "", "a.b", "../x"])
 def test_invalid_target_name_is_rejected(name: str) -> None:
     with pytest.raises(InvalidWorkflowError, match="target"):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"], "target": name}}}})
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"argv": ["true"], "target": name}}})
 
 
 def test_paused_target_gets_no_jobs_until_resumed(harness: SchedulerHarness, worker: FakeWorker) -> None:

@@ -107,7 +107,7 @@ def test_cancel_reason_is_recorded_on_each_task(harness: SchedulerHarness, worke
 
 
 def test_failure_during_cancellation_is_not_retried(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run, grant = harness.start_job(worker, retry=5)
+    run, grant = harness.start_job(worker, retries=5)
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT))
     assert harness.get_run(run).state == RunState.CANCELLED
@@ -163,7 +163,7 @@ def test_direct_call_that_does_not_report_is_cancelled(
 
 
 def test_task_waiting_for_retry_is_cancelled(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run, grant = harness.start_job(worker, retry=5)
+    run, grant = harness.start_job(worker, retries=5)
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT))
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     assert harness.get_run(run).state == RunState.CANCELLED

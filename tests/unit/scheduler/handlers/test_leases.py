@@ -78,7 +78,7 @@ def test_grant_after_leader_change_has_normal_lease_duration(harness: SchedulerH
 
 
 def test_lost_task_with_on_lost_fail_is_not_retried(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run, _ = harness.start_job(worker, on_lost="fail", retry=3)
+    run, _ = harness.start_job(worker, on_lost="fail", retries=3)
     harness.advance(seconds=36)
     row = harness.get_task(run)
     assert (row.state, row.cause, row.message) == (TaskState.FAILED, "lost", "its worker job-a stopped responding")
@@ -193,7 +193,7 @@ def test_batch_system_job_continues_without_its_worker(harness: SchedulerHarness
 
 def test_retry_outside_batch_system_has_normal_lease(harness: SchedulerHarness, worker: FakeWorker) -> None:
     harness.deliver(worker.heartbeat(detached_jobs=True))
-    run, grant = harness.start_job(worker, retry=1)
+    run, grant = harness.start_job(worker, retries=1)
     harness.deliver(
         worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=1, message="no"),
         worker.heartbeat(),

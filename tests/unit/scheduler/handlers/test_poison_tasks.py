@@ -34,7 +34,7 @@ def crash_worker_running(harness: SchedulerHarness, name: str, number: int, *, a
 
 
 def test_task_that_crashes_three_workers_is_poison(harness: SchedulerHarness, other_worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(retry=5)})
+    run = harness.submit({"a": job(retries=5)})
     for number in (1, 2):
         crash_worker_running(harness, "a", number, alive=other_worker)
         assert harness.get_states(run) == {"a": TaskState.READY}
@@ -215,7 +215,7 @@ def test_repeated_or_forged_late_claims_do_not_isolate_call(harness: SchedulerHa
 def test_call_that_often_failed_or_went_unclaimed_is_not_isolated(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    harness.submit({"a": call(retry={"count": 9, "delay": 0})})
+    harness.submit({"a": call(retries={"count": 9, "delay": 0})})
     for _ in range(9):
         dispatch = harness.last_dispatch("a")
         assert not dispatch.isolated

@@ -15,7 +15,7 @@ from warrener.messages.reports import AttemptOutcome
 
 
 def test_failed_attempt_is_retried_after_delay(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(retry={"count": 1, "delay": "10s"})})
+    run = harness.submit({"a": call(retries={"count": 1, "delay": "10s"})})
     first = harness.last_dispatch()
     harness.deliver(call_worker.report(first, AttemptOutcome.FAILED, cause=FailureCause.ERROR, message="once"))
     assert (harness.get_task(run).state, harness.get_task(run).tries) == (TaskState.WAITING, 1)
@@ -32,13 +32,13 @@ def test_failed_attempt_is_retried_after_delay(harness: SchedulerHarness, call_w
 
 
 def test_non_retryable_cause_fails_task_immediately(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(retry={"count": 5, "on": ["timeout"]})})
+    run = harness.submit({"a": call(retries={"count": 5, "on": ["timeout"]})})
     harness.deliver(call_worker.report(harness.last_dispatch(), AttemptOutcome.FAILED, cause=FailureCause.EXIT))
     assert harness.get_task(run).state is TaskState.FAILED
 
 
 def test_retry_depends_on_exit_code(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(retry={"count": 5, "delay": 0, "not_on": ["exit:3"]})})
+    run = harness.submit({"a": job(retries={"count": 5, "delay": 0, "not_on": ["exit:3"]})})
     for code, state in [(4, TaskState.WAITING), (3, TaskState.FAILED)]:
         grant = harness.grant(worker, harness.last_dispatch())
         harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=code))
@@ -47,7 +47,7 @@ def test_retry_depends_on_exit_code(harness: SchedulerHarness, worker: FakeWorke
 
 
 def test_failed_job_phase_is_recorded_as_cause(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run, grant = harness.start_job(worker, retry={"count": 1, "on": ["before"]})
+    run, grant = harness.start_job(worker, retries={"count": 1, "on": ["before"]})
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.BEFORE, exit_code=2))
     row = harness.get_task(run)
     assert (row.state, row.cause, row.exit_code) == (TaskState.WAITING, "before", 2)
@@ -64,14 +64,14 @@ def test_success_keeps_message_about_exit_codes_of_job_phases(harness: Scheduler
 def test_out_of_memory_is_separate_failure_cause(
     harness: SchedulerHarness, worker: FakeWorker, causes: list[str], state: TaskState
 ) -> None:
-    run = harness.submit({"a": job(retry={"count": 1, "on": causes})})
+    run = harness.submit({"a": job(retries={"count": 1, "on": causes})})
     grant = harness.grant(worker, harness.last_dispatch())
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.OOM, exit_code=137))
     assert (harness.get_task(run).state, harness.get_task(run).cause) == (state, FailureCause.OOM)
 
 
 def test_failed_direct_call_records_worker_of_every_attempt(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(retry={"count": 1, "delay": "1s"})})
+    run = harness.submit({"a": call(retries={"count": 1, "delay": "1s"})})
     harness.deliver(call_worker.report(harness.last_dispatch(), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_task(run).worker is None
     assert [row.worker for row in harness.transact(lambda tx: tx.tasks.list_attempts(TaskRef(run, 0)))] == [
@@ -109,7 +109,7 @@ def test_duplicate_report_is_applied_once(harness: SchedulerHarness, worker: Fak
 
 
 def test_duplicate_failure_report_uses_only_one_retry(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(retry=3)})
+    run = harness.submit({"a": job(retries=3)})
     grant = harness.grant(worker, harness.last_dispatch())
     for _ in range(2):
         harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT))

@@ -39,7 +39,7 @@ def get_task_view(harness: SchedulerHarness, run: str):
 
 
 def test_resource_usage_is_stored_with_each_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
+    run = harness.submit({"a": job(retries={"count": 1, "delay": "1s"})})
     first = harness.grant(worker, harness.last_dispatch())
     harness.deliver(worker.report(first, AttemptOutcome.FAILED, cause=FailureCause.EXIT, usage=USED))
     harness.advance(seconds=3)
@@ -80,7 +80,7 @@ def test_progress_with_invalid_token_is_ignored(harness: SchedulerHarness, worke
 def test_next_attempt_receives_progress_of_previous_attempt(
     harness: SchedulerHarness, worker: FakeWorker, crash: bool
 ) -> None:
-    harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
+    harness.submit({"a": job(retries={"count": 1, "delay": "1s"})})
     dispatch = harness.last_dispatch()
     assert not dispatch.progress
     grant = harness.grant(worker, dispatch)

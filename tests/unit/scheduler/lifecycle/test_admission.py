@@ -73,7 +73,7 @@ def failed_runs(events_harness: EventsHarness, count: int, top: dict[str, Any]) 
     """Submit `count` runs one after another, and fail each of them."""
     ids = []
     for _ in range(count):
-        ids.append(events_harness.start_run({"a": call(retry=0)}, top=top))
+        ids.append(events_harness.start_run({"a": call(retries=0)}, top=top))
         events_harness.finish_attempts(cause="exit")
         events_harness.advance_and_settle()
     return ids
@@ -98,7 +98,7 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
     when_full = ("queue", "reject", "replace_waiting", "cancel_running")[seed % 4]
     # The key depends on the logical time, so the runs of one schedule are spread over both schedulers.
     concurrency = {"key": "{{ run.logical_time | date('%M') }}", "max": key_max, "when_full": when_full}
-    tasks, top = {"a": sleep_job(3, fails=True, retry=0)}, {"concurrency": concurrency}
+    tasks, top = {"a": sleep_job(3, fails=True, retries=0)}, {"concurrency": concurrency}
 
     def gateway() -> GatewayContext:
         clock = SimpleNamespace(now=lambda: cluster.first_scheduler.now)
@@ -174,7 +174,7 @@ def test_concurrency_is_the_default_of_overlap(overlap: dict[str, Any], maximum:
 
 def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
     events_harness = EventsHarness()
-    events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@hourly")
+    events_harness.deploy_workflow("w", {"a": call(retries=0)}, schedule="@hourly")
     for _ in range(3):
         events_harness.advance_and_settle(hours=1)
         events_harness.finish_attempts(cause="exit")
@@ -202,7 +202,7 @@ def test_backfill_waits_for_concurrency_key_regardless_of_when_full(when_full: s
 
 def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
     events_harness = EventsHarness()
-    events_harness.deploy_workflow("w", {"a": call(retry=0)}, on={"datasets": ["d"], "consume": "latest"})
+    events_harness.deploy_workflow("w", {"a": call(retries=0)}, on={"datasets": ["d"], "consume": "latest"})
     events_harness.client.announce("d")
     events_harness.advance_and_settle()
     events_harness.finish_attempts(cause="exit")
@@ -216,7 +216,7 @@ def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
 @pytest.mark.parametrize("top", [KEYED, {}], ids=["key", "overlap"])
 @pytest.mark.parametrize("retries_outer", [False, True])
 def test_directly_retried_child_run_obeys_limits_of_parent_run(top: dict[str, Any], retries_outer: bool) -> None:
-    events_harness, inner = EventsHarness(), {"in": {"tasks": {"a": call(retry=0)}}}
+    events_harness, inner = EventsHarness(), {"in": {"tasks": {"a": call(retries=0)}}}
     schedule = {"cron": "@hourly", "overlap": "allow" if top else "queue"}
     events_harness.deploy_workflow("w", {"sub": {"workflow": "in"}}, schedule=schedule, workflows=inner, **top)
     events_harness.advance_and_settle(hours=1)
@@ -301,7 +301,7 @@ def test_cancelling_queued_restart_restores_final_state_and_runs_nothing() -> No
 
 def test_run_holds_concurrency_key_while_being_reopened_in_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     events_harness = EventsHarness()
-    large = events_harness.start_run({name: call(retry=0) for name in "abcd"}, top=KEYED)
+    large = events_harness.start_run({name: call(retries=0) for name in "abcd"}, top=KEYED)
     events_harness.finish_attempts(cause="exit")
     with force_chunking(monkeypatch):
         events_harness.transact(
@@ -324,7 +324,7 @@ def test_run_that_only_waits_for_retried_run_does_not_block_it(top: dict[str, An
     if on_data:
         past = {"dataset": f"sums/{yesterday}"}
         events_harness.client.announce("sums/2026-03-01")
-    tasks = {"a": call(retry=0, awaits=[past], produces=["sums/{{ run.logical_time | date }}"]), "other": call()}
+    tasks = {"a": call(retries=0, awaits=[past], produces=["sums/{{ run.logical_time | date }}"]), "other": call()}
     events_harness.deploy_workflow(
         "w", tasks, schedule={"cron": "@daily", "overlap": "allow" if top else "queue"}, **top
     )
@@ -379,7 +379,7 @@ def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
     cluster = ClusterHarness(2)
     cluster.add_worker("worker", 10)
     for _ in range(8):  # Submit enough runs for both schedulers to get some.
-        cluster.try_submit({"a": sleep_job(1, fails=True, retry=0)})
+        cluster.try_submit({"a": sleep_job(1, fails=True, retries=0)})
     cluster.run_for(10)
     imported = [*cluster.first_scheduler.transact(lambda tx: tx.runs.list(RunFilter()))]
     for run in imported:  # Simulate runs imported from the archive of an installation where a schedule started them.

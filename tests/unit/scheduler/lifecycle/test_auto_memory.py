@@ -17,7 +17,7 @@ from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.usage_and_progress import ResourceUsage
 from warrener.scheduling.resource_suggestions import HISTORY_DAYS, suggest_memory_bytes, suggest_time_s
-from warrener.workflows.spec.task_kinds import ResourcesSpec
+from warrener.workflows.spec.task import WorkflowDefaultsSpec
 from warrener.workflows.spec.workflow import parse_workflow_spec
 from warrener.workflows.targets_config import TargetSpec, _apply_target_policy
 from warrener_services.cli.formatting.runs import format_suggestion
@@ -61,16 +61,16 @@ class Machine:
 @given(st.integers(1, 2**44), st.floats(0, 1e6))
 def test_suggestion_can_be_pasted_and_covers_the_usage(peak_bytes: int, run_s: float) -> None:
     view = SuggestedResourcesView(memory_bytes=suggest_memory_bytes(peak_bytes), time_s=suggest_time_s(run_s))
-    pasted = ResourcesSpec.model_validate(yaml.safe_load(format_suggestion(view))["resources"])
-    assert 1.25 * peak_bytes <= pasted.memory <= max(256 * MIB, 1.6 * peak_bytes)
-    assert pasted.time.total_seconds() >= 1.5 * run_s
+    pasted = WorkflowDefaultsSpec.model_validate(yaml.safe_load(format_suggestion(view)))
+    assert 1.25 * peak_bytes <= pasted.resources.memory <= max(256 * MIB, 1.6 * peak_bytes)
+    assert pasted.timeout.total_seconds() >= 1.5 * run_s
 
 
 @pytest.mark.parametrize("fields", [{}, {"for_each": [1]}])
 def test_next_run_requests_what_is_suggested(fields) -> None:
     machine = Machine()
     assert machine.run(400, **fields) == [1024]
-    assert format_suggestion(machine.task.suggested) == "resources: {memory: 512MiB, time: 3m}"
+    assert format_suggestion(machine.task.suggested) == "resources: {memory: 512MiB}\ntimeout: 3m"
     assert machine.run(400, **fields) == [512]
 
 
@@ -101,13 +101,13 @@ def test_old_peak_is_forgotten() -> None:
 )
 def test_growth_is_bounded_and_a_failure_suggests_nothing(machine_mib: int, retry, requests: list[int]) -> None:
     machine = Machine(machine_mib)
-    assert machine.run(10**6, retry=retry) == requests
+    assert machine.run(10**6, retries=retry) == requests
     assert (machine.task.state, machine.task.suggested) == ("failed", None)
 
 
 @pytest.mark.parametrize("count", [0, 1])
 def test_retries_for_other_causes_are_neither_added_nor_used_up(count: int) -> None:
-    assert Machine().run(2000, fails=True, retry={"count": count, "delay": 0}) == [1024, 2048] + [2048] * count
+    assert Machine().run(2000, fails=True, retries={"count": count, "delay": 0}) == [1024, 2048] + [2048] * count
 
 
 def test_default_applies_to_jobs_without_memory_and_leaves_their_spec_alone() -> None:
@@ -116,11 +116,11 @@ def test_default_applies_to_jobs_without_memory_and_leaves_their_spec_alone() ->
         "fixed": {"argv": ["x"], "resources": {"memory": "1GiB"}},
         "call": {"call": {"function": "app.f"}},
     }
-    definition, problems = {"workflow": "w", "defaults": {"resources": {"memory": "auto", "time": "1h"}}}, []
+    definition, problems = {"workflow": "w", "defaults": {"resources": {"memory": "auto"}, "timeout": "1h"}}, []
     parsed = parse_workflow_spec(definition | {"tasks": tasks}, problems).tasks
     assert not problems
     found = [(bool(task.policy.auto_memory), task.policy.timeout_s) for task in parsed]
-    assert found == [(True, 7200), (False, 3600), (False, None)]
+    assert found == [(True, 7200), (False, 3600), (False, 3600)]
     assert "resources" not in parsed[0].spec
     target = TargetSpec.model_validate({"defaults": {"memory": "1GiB"}, "max": {"memory": "3GiB"}})
     assert _apply_target_policy(parsed[0].policy, target, 0).auto_memory.max.memory == 3072 * MIB

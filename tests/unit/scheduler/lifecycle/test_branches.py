@@ -155,7 +155,7 @@ def test_condition_is_evaluated_after_dependencies_finish(harness: SchedulerHarn
 def test_join_any_task_starts_once_even_if_more_dependencies_finish(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = harness.submit({"a": call(), "b": call(), "first": call(needs=["a", "b"], join="any", retry=1)})
+    run = harness.submit({"a": call(), "b": call(), "first": call(needs=["a", "b"], join="any", retries=1)})
     succeed(harness, call_worker, "a")
     fail(harness, call_worker, "first")
     assert harness.get_task(run, 2).state is TaskState.WAITING

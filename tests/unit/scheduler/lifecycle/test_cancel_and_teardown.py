@@ -107,7 +107,7 @@ def test_pause_delays_teardown_of_stopped_child_run() -> None:
 
 
 def test_on_failure_stop_starts_nothing_new_in_child_run() -> None:
-    tasks = {"part": {"workflow": "two-steps", "retry": 1}, "other": call()}
+    tasks = {"part": {"workflow": "two-steps", "retries": 1}, "other": call()}
     driver = RunDriver(tasks, workflows={"two-steps": TWO_STEPS}, on_failure="stop")
     driver.fail("other")
     assert (driver.finish(), driver.state) == (["drain"], RunState.FAILED)

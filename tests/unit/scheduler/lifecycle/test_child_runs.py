@@ -83,7 +83,7 @@ def test_output_of_map_in_child_run_is_list_of_item_outputs(harness: SchedulerHa
 
 def test_retry_resumes_failed_tasks_of_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     clean = {"tasks": {"one": call(), "two": call(needs=["one"])}}
-    run = submit(harness, {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}}, clean=clean)
+    run = submit(harness, {"clean": {"workflow": "clean", "retries": {"count": 1, "delay": "5s"}}}, clean=clean)
     inner = get_child_run(harness, run)
     finish_task(harness, call_worker, "one")
     finish_task(harness, call_worker, "two", succeeds=False)
@@ -321,7 +321,7 @@ def test_operator_can_retry_child_run_before_parent_task_retries(
 ) -> None:
     run = submit(
         harness,
-        {"clean": {"workflow": "clean", "retry": {"count": 1, "delay": "5s"}}},
+        {"clean": {"workflow": "clean", "retries": {"count": 1, "delay": "5s"}}},
         clean={"tasks": {"wash": call()}},
     )
     inner = get_child_run(harness, run)

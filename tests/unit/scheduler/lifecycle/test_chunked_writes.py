@@ -24,7 +24,7 @@ from warrener_services.scheduler.state.runs import RunReopenChunk
 TASKS = {
     "a": call(),
     "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}),
-    "c": call(needs=["a"], retry={"count": 1, "delay": "1s"}),
+    "c": call(needs=["a"], retries={"count": 1, "delay": "1s"}),
     "repair": call(needs=[{"task": "c", "on": "failed"}], handles_failure=True),
     "d": call(needs=["b", "c"], join="any"),
     "each": call(needs=["a"], for_each={"over": [1, 2, 3], "tolerate": 1}, args={"x": "{{ item }}"}),

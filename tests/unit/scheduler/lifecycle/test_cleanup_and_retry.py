@@ -53,7 +53,7 @@ def test_resource_cleaned_up_by_map_is_recreated_on_retry(harness: SchedulerHarn
 def test_single_task_rerun_between_cleanup_attempts_recreates_resource(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = submit_run(harness, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
+    run = submit_run(harness, {**WORK, "back": CLEANUP | {"retries": {"count": 1, "delay": "1h"}}})
     finish_calls(harness, call_worker, {"make": 0, "use": 1, "back": 1})
     send_command(harness, run, "rerun", tasks=["use"], skip_downstream=True)
     assert harness.get_states(run) == {

@@ -171,7 +171,7 @@ def test_items_keep_start_timeout_when_tasks_are_generated_in_child_run(
 def test_child_run_with_generated_tasks_resumes_after_timeout(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    task = {"workflow": "inner", "timeout": 4, "retry": {"count": 1, "delay": 1}}
+    task = {"workflow": "inner", "timeout": 4, "retries": {"count": 1, "delay": 1}}
     submit_run(harness, {"in": task}, workflows={"inner": {"tasks": {"more": call(generates_tasks=True)}}})
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "more", output={"tasks": {"new": call("nobody.f")}})

@@ -72,7 +72,7 @@ def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: 
     [
         (None, "expected {tasks: …}"),
         ({"tasks": {"then": call()}}, "the run already uses this name"),
-        ({"tasks": {"x": {"job": {}}}}, "tasks.x.job"),
+        ({"tasks": {"x": {"job": {}}}}, "tasks.x"),
         ({"tasks": {"x": call(needs=["all"])}}, "dependency cycle"),
         ({"tasks": {f"x{n}": call(generates_tasks=True) for n in range(100)}}, "more than 100 tasks add other tasks"),
     ],

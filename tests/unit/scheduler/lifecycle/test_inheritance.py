@@ -27,11 +27,11 @@ SETTINGS: dict[str, Any] = {
     "deadline": "7h",
     "deadline_at": "18:00",
     "expected_duration": "3m",
-    "retry": {"count": 2, "delay": "1s"},
+    "retries": {"count": 2, "delay": "1s"},
     "on_lost": "hold",
     "on_site_lost": "fail",
     "limits": [{"name": "db:{{ params.db }}", "units": 2}],
-    "class": "batch",
+    "task_class": "batch",
     "requires": ["cpus > 1"],
     "prefer": ["cpus > 8"],
     "spread": {"max": 3},
@@ -69,7 +69,7 @@ def settings_of(row: TaskRow) -> tuple[Any, ...]:
 
 def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:
     assert SETTINGS.keys() == {field.alias or name for name, field in TaskDefaultsSpec.model_fields.items()}
-    own = {"limits": [], "slots": 1, "retry": 5}
+    own = {"limits": [], "slots": 1, "retries": 5}
     driver = RunDriver(
         {"flat": job(), "flat-own": job(**own), "part": {"workflow": "middle"}},
         with_limits(**{"db:*": 9}),
@@ -81,13 +81,15 @@ def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:
     rows = rows_of(driver)
     assert settings_of(rows["moved"]) == settings_of(rows["flat"])
     assert settings_of(rows["moved-own"]) == settings_of(rows["flat-own"])
-    assert [rows[name].policy.retry.count for name in ("part", "down")] == [0, 0]
+    assert [rows[name].policy.retries.count for name in ("part", "down")] == [0, 0]
 
 
 def test_fields_of_calling_task_apply_to_child_tasks() -> None:
-    fields = {name: value for name, value in SETTINGS.items() if name not in ("timeout", "expected_duration", "retry")}
+    fields = {
+        name: value for name, value in SETTINGS.items() if name not in ("timeout", "expected_duration", "retries")
+    }
     driver = RunDriver(
-        {"flat": job(**fields, retry=0), "part": {"workflow": "middle", **fields, "retry": 0}},
+        {"flat": job(**fields, retries=0), "part": {"workflow": "middle", **fields, "retries": 0}},
         with_limits(**{"db:*": 9, "tape": 1}),
         workflows=nested({"moved": job(), "own": job(limits=["tape", "db:a"], requires="gpu.count > 0")}),
         params={"db": "a"},
@@ -156,7 +158,7 @@ def test_pausing_workflow_by_name_also_pauses_its_child_tasks() -> None:
         ({"generates_tasks": True}, "generates_tasks: the output of a sub-workflow cannot add tasks"),
         ({"abort_on": {"exit": 3}}, "abort_on: a sub-workflow has no exit code"),
         ({"together": {"with": "first"}}, "together: the tasks of a sub-workflow cannot be placed"),
-        ({"retry": {"count": 1, "on": ["exit:3"]}}, "retry: a sub-workflow fails only with"),
+        ({"retries": {"count": 1, "on": ["exit:3"]}}, "retries: a sub-workflow fails only with"),
         ({"workflow": "middle"}, "workflow: a task of middle uses the group 'archive'"),
     ],
 )

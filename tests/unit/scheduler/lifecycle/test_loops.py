@@ -83,7 +83,7 @@ def test_task_without_until_condition_repeats_max_times(harness: SchedulerHarnes
 
 
 def test_each_iteration_has_its_own_retries(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, {"again": call(repeat={"max": 3}, retry={"count": 1, "delay": "1s"})})
+    run = submit_run(harness, {"again": call(repeat={"max": 3}, retries={"count": 1, "delay": "1s"})})
     harness.advance(seconds=1)
     for code in (1, 0, 1, 0, 1, 0):
         finish_call(harness, call_worker, "again", code=code)
@@ -156,7 +156,7 @@ def test_invalid_repeat_is_rejected(task: dict[str, Any], description: str) -> N
 def test_job_that_exits_with_checkpoint_code_continues_without_failing(harness: SchedulerHarness) -> None:
     worker = make_job_worker("job-a")
     harness.add_workers(worker)
-    run, grant = harness.start_job(worker, job={"argv": ["true"], "checkpoint": {"exit": 85}})
+    run, grant = harness.start_job(worker, checkpoint={"exit": 85})
     harness.deliver(worker.report(grant, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=85))
     assert (harness.get_states(run), harness.get_task(run).tries) == ({"a": TaskState.WAITING}, 0)
     harness.advance(seconds=2)
@@ -166,7 +166,7 @@ def test_job_that_exits_with_checkpoint_code_continues_without_failing(harness: 
 def test_job_dispatch_includes_iteration_number(harness: SchedulerHarness) -> None:
     worker = make_job_worker("job-a")
     harness.add_workers(worker)
-    submit_run(harness, {"step": {"job": {"argv": ["true"]}, "repeat": {"max": 2}, "retry": {"count": 1, "delay": 0}}})
+    submit_run(harness, {"step": {"argv": ["true"], "repeat": {"max": 2}, "retries": {"count": 1, "delay": 0}}})
     seen = []
     for code in (1, 0, 0):
         harness.advance(seconds=2)

@@ -94,7 +94,7 @@ def test_waiting_for_busy_worker_never_fails_task(
 
 
 def test_ordinary_failure_resets_count_of_lost_attempts(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    run = harness.submit({"a": job(retry={"count": 1, "delay": 5})})
+    run = harness.submit({"a": job(retries={"count": 1, "delay": 5})})
     for _ in range(2):
         for _ in range(MAX_LOST_ATTEMPTS - 1):
             report_lost_attempt(harness, worker)
@@ -121,7 +121,7 @@ def assert_expired(harness: SchedulerHarness, run: RunId) -> None:
 @pytest.mark.parametrize("task", [job(start_timeout="3s"), job(start_timeout="3s", slots=2), call(start_timeout="3s")])
 @pytest.mark.parametrize("first", ["claim", "timer", "restart"])
 def test_dispatched_task_expires_at_start_timeout(harness: SchedulerHarness, task: dict[str, Any], first: str) -> None:
-    worker = make_job_worker("a", slots=2) if "job" in task else FakeWorker("a")
+    worker = make_job_worker("a", slots=2) if "argv" in task else FakeWorker("a")
     harness.add_workers(worker)
     run = harness.submit({"a": task})
     assert harness.last_dispatch().token is None, "it must not start without a claim"

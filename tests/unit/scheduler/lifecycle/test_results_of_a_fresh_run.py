@@ -63,13 +63,9 @@ def test_generator_does_not_satisfy_join_of_generated_task() -> None:
 
 
 def test_outputs_of_task_that_is_not_generated_again_are_stale() -> None:
-    merge = {"job": {"argv": ["true"]}, "needs": [{"task": "look", "with_generated": True}]}
-    driver = RunDriver(
-        {"look": {"job": {"argv": ["true"]}, "generates_tasks": True}, "merge": merge}, kind=TaskKind.JOB
-    )
-    driver.succeed(
-        "look", output={"tasks": {"dig": {"job": {"argv": ["true"], "outputs": ["out/dig"]}, "cache": False}}}
-    )
+    merge = {"argv": ["true"], "needs": [{"task": "look", "with_generated": True}]}
+    driver = RunDriver({"look": {"argv": ["true"], "generates_tasks": True}, "merge": merge}, kind=TaskKind.JOB)
+    driver.succeed("look", output={"tasks": {"dig": {"argv": ["true"], "outputs": ["out/dig"], "cache": False}}})
     n = driver.get_dispatch("dig").n
     driver.finish()
     driver.command("rerun", tasks=["look"])

@@ -66,7 +66,7 @@ def test_child_run_is_resumed_only_by_retry(command: str) -> None:
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_checkpoint_and_progress_are_passed_only_to_retry(command: str) -> None:
-    driver = RunDriver({"source": call(), "work": call(needs=["source"], retry={"count": 1, "delay": "1s"})})
+    driver = RunDriver({"source": call(), "work": call(needs=["source"], retries={"count": 1, "delay": "1s"})})
     driver.succeed("source")
     driver.fail("work", **PROGRESS)
     driver.settle(seconds=2)
@@ -158,7 +158,7 @@ def test_delay_applies_again_after_rerun_of_upstream_task() -> None:
 
 def test_later_dispatches_list_output_files_made_stale_by_rerun() -> None:
     def writes(name: str, **fields: Any) -> dict[str, Any]:
-        return {"job": {"argv": ["true"], "outputs": [name]}, "cache": False, **fields}
+        return {"argv": ["true"], "outputs": [name], "cache": False, **fields}
 
     tasks = {
         "list": job(),

@@ -270,7 +270,7 @@ def test_abort_on_exit_code_ends_whole_run_immediately(
     harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
 ) -> None:
     run = submit_run(
-        harness, {"a": call(abort_on={"exit": 3, "as": outcome}, retry=5), "b": call(), "c": call(needs=["a"])}
+        harness, {"a": call(abort_on={"exit": 3, "as": outcome}, retries=5), "b": call(), "c": call(needs=["a"])}
     )
     finish_call(harness, call_worker, "a", code=3)
     harness.advance(seconds=1)
@@ -301,7 +301,7 @@ def test_retry_clears_earlier_abort(harness: SchedulerHarness, call_worker: Fake
 
 
 def test_delay_applies_only_before_first_attempt(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, {"a": call(), "late": call(needs=["a"], delay="5m", retry={"count": 1, "delay": "1s"})})
+    run = submit_run(harness, {"a": call(), "late": call(needs=["a"], delay="5m", retries={"count": 1, "delay": "1s"})})
     finish_call(harness, call_worker, "a")
     harness.advance(minutes=4)
     assert harness.get_states(run)["late"] is TaskState.WAITING
@@ -337,7 +337,7 @@ def test_task_waits_for_approval(harness: SchedulerHarness, call_worker: FakeWor
     [
         (call(for_each=[1]), "t[0]"),
         ({"switch": {"on": "run.owner", "cases": {"me": "mine"}}}, "then"),
-        (call(retry={"count": 1, "delay": 0}), "t"),
+        (call(retries={"count": 1, "delay": 0}), "t"),
     ],
 )
 def test_every_task_type_waits_once_for_delay_and_then_for_approval(
@@ -397,7 +397,7 @@ def test_approval_with_per_attempt_parameters_keeps_its_fields(
         "when": "params.x == 1",
     }
     run = submit_run(
-        harness, {"ask": {**approval_task, "retry": {"count": 1, "change": {"exit:4": {"x": 2}}}}}, params={"x": 1}
+        harness, {"ask": {**approval_task, "retries": {"count": 1, "change": {"exit:4": {"x": 2}}}}}, params={"x": 1}
     )
     harness.advance(seconds=1)
     harness.advance(seconds=61)

@@ -125,7 +125,7 @@ def test_rerun_with_longer_timeout_repeats_only_failed_tasks(
 def test_task_waiting_for_retry_gets_new_priority_and_keeps_retry_count(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = start(harness, {"a": call(retry={"count": 1, "delay": "1m"})})
+    run = start(harness, {"a": call(retries={"count": 1, "delay": "1m"})})
     finish_call(harness, call_worker, "a", code=1)
     assert not send_command(harness, run, priority=9)
     assert (harness.get_task(run).priority, harness.get_task(run).tries, harness.get_task(run).state) == (
@@ -158,7 +158,7 @@ def test_new_priority_and_deadline_propagate_to_child_run(harness: SchedulerHarn
 
 @pytest.mark.parametrize("how", ["resume", "fresh"])
 def test_child_run_that_times_out_is_cancelled_and_retried(harness: SchedulerHarness, how: str) -> None:
-    run = start(harness, {"in": {"workflow": "inner", "timeout": 5, "retry": {"count": 1, "delay": 1, "child": how}}})
+    run = start(harness, {"in": {"workflow": "inner", "timeout": 5, "retries": {"count": 1, "delay": 1, "child": how}}})
     first = get_child_run(harness, run)
     for _ in range(20):
         harness.advance(seconds=1)

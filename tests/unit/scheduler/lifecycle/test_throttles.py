@@ -49,7 +49,7 @@ def test_corrupt_throttled_task_does_not_block_others(harness: SchedulerHarness,
 
 
 def test_concurrent_tasks_respect_run_and_group_limits(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    tasks = {f"a{n}": call(group="few", retry=1) for n in range(5)} | {f"b{n}": call() for n in range(5)}
+    tasks = {f"a{n}": call(group="few", retries=1) for n in range(5)} | {f"b{n}": call() for n in range(5)}
     run = submit(harness, tasks, max_parallel=4, groups={"few": {"max": 2}})
     ended = 0
     while harness.get_run(run).state == RunState.RUNNING:
@@ -70,7 +70,7 @@ def test_concurrent_tasks_respect_run_and_group_limits(harness: SchedulerHarness
 def test_task_waiting_for_retry_frees_capacity_for_another_task(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = submit(harness, {"a": call(retry={"count": 1, "delay": "5s"}), "b": call()}, max_parallel=1)
+    run = submit(harness, {"a": call(retries={"count": 1, "delay": "5s"}), "b": call()}, max_parallel=1)
     harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_states(run) == {"a": TaskState.WAITING, "b": TaskState.DISPATCHED}
     harness.advance(seconds=7)

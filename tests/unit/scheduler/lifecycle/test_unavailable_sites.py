@@ -144,7 +144,7 @@ def test_poll_checks_few_runs_and_waiting_runs_do_not_block_others(
 def test_cross_site_job_fails_undispatched_when_site_of_its_run_is_lost(
     harness: SchedulerHarness, sites: Sites
 ) -> None:
-    cross_site_job = {"needs": ["a"], "site": "south", "delay": "20s", "job": {"argv": ["x"], "inputs": ["x"]}}
+    cross_site_job = {"needs": ["a"], "site": "south", "delay": "20s", "argv": ["x"], "inputs": ["x"]}
     run = sites.start_run({"a": job(), "b": cross_site_job}, "a")
     sites.heartbeat_only(sites.south, 2 * LONG_S)
     assert harness.get_states(run)["b"] is TaskState.FAILED

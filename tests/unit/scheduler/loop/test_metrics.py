@@ -58,7 +58,7 @@ def test_counts_match_the_database_despite_duplicates_losses_and_crashes(harness
         action = rng.choices(("submit", "claim", "report", "wait", "cancel", "crash"), (3, 8, 12, 2, 1, 1))[0]
         dispatch = rng.choice(harness.dispatches[-5:]) if harness.dispatches else None
         if action == "submit" or dispatch is None:
-            harness.submit({"a": job(retry=retry), "b": call(retry=retry), "c": call(needs=["a"])})
+            harness.submit({"a": job(retries=retry), "b": call(retries=retry), "c": call(needs=["a"])})
         elif action == "claim":
             harness.deliver(workers[dispatch.task_kind].claim(dispatch))
         elif action == "report":  # Many of these are duplicates, or come too late.
@@ -96,7 +96,7 @@ def test_counts_match_the_database_despite_duplicates_losses_and_crashes(harness
 
 
 def test_queue_time_and_run_time_are_measured_for_each_attempt(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    harness.submit({"a": job(retry={"count": 1, "delay": 0})})
+    harness.submit({"a": job(retries={"count": 1, "delay": 0})})
     for outcome, cause in ((AttemptOutcome.FAILED, FailureCause.EXIT), (AttemptOutcome.SUCCEEDED, None)):
         harness.advance(seconds=1)  # The second attempt becomes ready only now.
         harness.advance(seconds=3)

@@ -49,7 +49,7 @@ def test_backfill_creates_exactly_one_run_per_time_in_range(
 
 def test_failed_only_backfill_repeats_each_failure_once() -> None:
     events_harness, days = EventsHarness(), ("2026-01-01", "2026-01-05")
-    events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@daily")
+    events_harness.deploy_workflow("w", {"a": call(retries=0)}, schedule="@daily")
     events_harness.backfill("2026-01-01", "2026-01-04", parallel=4)
     events_harness.advance_and_settle()
     succeeded, failed, cancelled, _ = (occurrence.run for occurrence in events_harness.list_occurrences())
@@ -137,7 +137,7 @@ def test_workflow_that_awaits_its_earlier_runs_cannot_backfill_newest_first(
 
 def test_backfill_skips_time_whose_older_run_is_retried() -> None:
     events_harness, day = EventsHarness(), ("2026-01-01", "2026-01-01")
-    events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@daily")
+    events_harness.deploy_workflow("w", {"a": call(retries=0)}, schedule="@daily")
     for failed in (False, True):
         events_harness.backfill(*day, failed=failed)
         events_harness.advance_and_settle()
@@ -159,12 +159,12 @@ def test_backfill_skips_time_whose_older_run_is_retried() -> None:
     ("inner", "outer", "by_default", "with_batch"),
     [
         ({}, None, 0, 3),
-        ({"retry": 1}, None, 1, 1),
-        ({"class": "batch"}, None, 3, 3),
+        ({"retries": 1}, None, 1, 1),
+        ({"task_class": "batch"}, None, 3, 3),
         ({}, {}, 0, 3),
-        ({}, {"class": "batch"}, 3, 3),
-        ({}, {"retry": 0}, 0, 0),
-        ({"retry": 1}, {"retry": 0}, 1, 1),
+        ({}, {"task_class": "batch"}, 3, 3),
+        ({}, {"retries": 0}, 0, 0),
+        ({"retries": 1}, {"retries": 0}, 1, 1),
     ],
 )
 def test_backfill_adds_retries_only_if_class_is_chosen_explicitly(
@@ -178,7 +178,7 @@ def test_backfill_adds_retries_only_if_class_is_chosen_explicitly(
     events_harness.advance_and_settle()
     (dispatch,) = events_harness.list_in_flight()
     task = events_harness.get_task(dispatch.run)
-    assert (task.policy.retry.count, task.priority) == (with_batch if task_class else by_default, 2)
+    assert (task.policy.retries.count, task.priority) == (with_batch if task_class else by_default, 2)
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
@@ -187,7 +187,7 @@ def test_failures_are_backfilled_after_deploy_changes_schedule_hour(newest_first
 
     def deploy(hour: int) -> None:
         schedule = {"cron": f"0 {hour} * * *", "params": {"day": "{{ previous | date }}"}}
-        events_harness.deploy_workflow("w", {"a": call(retry=0)}, params={"day": ""}, schedule=schedule)
+        events_harness.deploy_workflow("w", {"a": call(retries=0)}, params={"day": ""}, schedule=schedule)
 
     deploy(2)
     for day, report in ((2, {"cause": "exit"}), (3, {}), (4, {"cause": "exit"})):
@@ -204,7 +204,7 @@ def test_failures_are_backfilled_after_deploy_changes_schedule_hour(newest_first
 
 
 def test_plan_lists_successful_manual_runs_with_the_same_parameters() -> None:
-    harness, tasks = EventsHarness(), {"a": call(retry=0)}
+    harness, tasks = EventsHarness(), {"a": call(retries=0)}
     top = {"params": {"day": {"type": "string"}, "region": "eu"}}
     harness.deploy_workflow("w", tasks, schedule={"cron": "@daily", "params": {"day": "{{ logical | date }}"}}, **top)
 
@@ -240,8 +240,8 @@ def test_manual_run_needs_the_logical_time_if_the_parameters_are_constant() -> N
 
 
 def test_failed_run_is_superseded_by_a_later_success_of_its_logical_time() -> None:
-    harness, tasks = EventsHarness(), {"outer": {"workflow": "inner", "retry": 0}}
-    top = {"params": {"region": "eu"}, "workflows": {"inner": {"tasks": {"a": call(retry=0)}}}}
+    harness, tasks = EventsHarness(), {"outer": {"workflow": "inner", "retries": 0}}
+    top = {"params": {"region": "eu"}, "workflows": {"inner": {"tasks": {"a": call(retries=0)}}}}
     harness.deploy_workflow("w", tasks, schedule="@daily", **top)
 
     def finish(**report: str) -> None:

@@ -18,11 +18,11 @@ from warrener.messages.reports import AttemptOutcome
 
 
 def test_corrupt_row_is_quarantined_without_blocking_others(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    bad = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
+    bad = harness.submit({"a": job(retries={"count": 1, "delay": "1s"})})
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
     )
-    good = harness.submit({"a": job(retry={"count": 1, "delay": "1s"})})
+    good = harness.submit({"a": job(retries={"count": 1, "delay": "1s"})})
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
     )
@@ -101,7 +101,7 @@ def test_single_cancel_ends_run_with_corrupt_task(
 ) -> None:
     run = submit_run(harness, tasks, **top)
     harness.advance(seconds=1)
-    if "job" in tasks["bad"]:
+    if "argv" in tasks["bad"]:
         harness.grant(worker, harness.last_dispatch("bad[0]" if "for_each" in tasks["bad"] else "bad"))
     damage(harness, "bad")
     if is_reloaded:

@@ -17,7 +17,7 @@ def list_alerts(harness: SchedulerHarness) -> list[tuple[str, str, bool]]:
 
 
 def test_successful_and_retried_tasks_raise_no_alert(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(retry={"count": 1, "delay": "1s"}), "b": call(needs=["a"])})
+    run = harness.submit({"a": call(retries={"count": 1, "delay": "1s"}), "b": call(needs=["a"])})
     harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     harness.advance(seconds=2)
     harness.deliver(call_worker.report(harness.last_dispatch("a")))

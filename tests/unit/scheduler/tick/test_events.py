@@ -18,7 +18,7 @@ def test_failure_and_skip_events_include_cause(harness: SchedulerHarness, call_w
 def test_failure_cause_does_not_appear_in_events_of_next_attempt(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    submit_run(harness, {"a": call(retry={"count": 1, "delay": "1s"})})
+    submit_run(harness, {"a": call(retries={"count": 1, "delay": "1s"})})
     finish_call(harness, call_worker, "a", code=3)
     harness.advance(seconds=5)
     harness.deliver(call_worker.report(harness.grant(call_worker, harness.last_dispatch("a"))))

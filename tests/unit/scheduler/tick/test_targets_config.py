@@ -23,7 +23,7 @@ from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 
 GIB = 1024**3
 HPC = {"defaults": {"memory": "1GiB"}, "max": {"memory": "4GiB"}}
-ON_HPC = {"job": {"argv": ["true"], "target": "hpc"}}
+ON_HPC = {"argv": ["true"], "target": "hpc"}
 
 
 def apply(harness: SchedulerHarness, version: int, **file: Any) -> None:
@@ -56,10 +56,10 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
 
 def test_submission_by_message_is_rejected_for_unknown_target(harness: SchedulerHarness) -> None:
     apply(harness, 1, targets={"hpc": HPC})
-    request = {"a": {"job": {"argv": ["true"], "target": "hcp"}}}
+    request = {"a": {"argv": ["true"], "target": "hcp"}}
     answer = harness.submit_and_get_reply(harness.make_submission(request, RunSubmission(key="one")))
     assert answer.results[0].problems == [
-        "tasks.a.job.target: there is no target 'hcp' in this installation; did you mean 'hpc'?"
+        "tasks.a.target: there is no target 'hcp' in this installation; did you mean 'hpc'?"
     ]
     assert harness.list_runs() == []
 
@@ -76,7 +76,7 @@ def test_run_keeps_target_defaults_from_planning_time(harness: SchedulerHarness)
 def test_run_accepted_by_gateway_is_planned_with_current_targets_file(harness: SchedulerHarness, tasks: int) -> None:
     harness.submit({"a": job()})  # This makes the scheduler cache that there is no targets file.
     apply(harness, 1, targets={"hpc": HPC}, applications={"sim": {"hpc": {"argv": ["/opt/sim"]}}})
-    request = {"job": {"application": "sim", "target": "hpc"}}
+    request = {"application": "sim", "target": "hpc"}
     run = insert_run(harness, {f"t{n}": request for n in range(tasks)})
     harness.advance(seconds=1)
     harness.advance(seconds=1)
@@ -111,9 +111,7 @@ def test_rerun_task_fails_with_reason_if_its_application_was_removed(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
     apply(harness, 1, targets={"local": HPC}, applications={"sim": {"local": {"argv": ["sim"]}}})
-    run = harness.submit(
-        {"a": job(), "b": {"job": {"application": "sim", "args": ["{{ tasks.a.output.n }}"]}, "needs": ["a"]}}
-    )
+    run = harness.submit({"a": job(), "b": {"application": "sim", "args": ["{{ tasks.a.output.n }}"], "needs": ["a"]}})
     complete_job(harness, worker, "a", {"n": 1})
     assert harness.last_dispatch("b").body["argv"] == ["sim", "1"]
     complete_job(harness, worker, "b")

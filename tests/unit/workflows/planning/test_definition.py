@@ -30,7 +30,7 @@ from warrener.workflows.templates.filters import TemplateCostBudget
 
 RUN = RunAttributes("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
 BUILT = {"path": "/e", "python": "/e/bin/python", "site_packages": "/e/lib", "digest": "d", "reused": True}
-JOB = {"job": {"argv": ["true"]}}
+JOB = {"argv": ["true"]}
 
 
 def workflow(tasks, **top):
@@ -61,9 +61,9 @@ WEATHER = {
     "version": "1",
     "description": "A plot of the weather.",
     "params": {"year": 2012, "title": {"type": "string", "description": "Above the plot."}},
-    "defaults": {"retry": {"count": 3, "delay": "1m"}, "timeout": "10m", "priority": 5},
+    "defaults": {"retries": {"count": 3, "delay": "1m"}, "timeout": "10m", "priority": 5},
     "tasks": {
-        "python": {"env": {"pip": {"packages": ["matplotlib==3.9.4"], "python": "3.11"}}},
+        "python": {"environment": {"pip": {"packages": ["matplotlib==3.9.4"], "python": "3.11"}}},
         "table": {
             "needs": ["python"],
             "stage": [
@@ -74,17 +74,15 @@ WEATHER = {
         "plot": {
             "needs": ["table"],
             "timeout": "5m",
-            "retry": {"count": 2},
+            "retries": {"count": 2},
             "priority": 6,
             "slots": 2,
-            "job": {
-                "argv": ["python", "plot.py", "--year", "{{ params.year }}"],
-                "env": {"KEY": "{{ params.title }}", "TOKEN": "secret://name", "N": 3, "DEBUG": True},
-                "pip": ["numpy"],
-                "files": {"plot.py": "print(f'{{1}}')"},
-            },
+            "argv": ["python", "plot.py", "--year", "{{ params.year }}"],
+            "env": {"KEY": "{{ params.title }}", "TOKEN": "secret://name", "N": 3, "DEBUG": True},
+            "pip": ["numpy"],
+            "files": {"plot.py": "print(f'{{1}}')"},
         },
-        "shell": {"job": {"shell": 'echo "$RUN" ${#RUN}', "env": {"RUN": "{{ run.id }} {{ run.logical_time }}"}}},
+        "shell": {"shell": 'echo "$RUN" ${#RUN}', "env": {"RUN": "{{ run.id }} {{ run.logical_time }}"}},
         "thumb": {
             "call": {"function": "images.thumbnail", "args": {"path": "{{ tasks.plot.output.path }}"}, "once": True}
         },
@@ -126,11 +124,11 @@ def test_example_workflow_is_planned():
         "argv": ["bash", "-e", "-u", "-o", "pipefail", "-c", 'echo "$RUN" ${#RUN}'],
         "env": {"RUN": "0123456789abcdef 2026-11-21T00:00:00+00:00"},
     }
-    assert plot.policy == TaskPolicy(timeout_s=300, retry=RetryPolicy(count=2, delay=timedelta(minutes=1)))
+    assert plot.policy == TaskPolicy(timeout_s=300, retries=RetryPolicy(count=2, delay=timedelta(minutes=1)))
     assert thumb.policy.once
     assert json.loads(plot.policy.model_dump_json(exclude_defaults=True)) == {
         "timeout_s": 300,
-        "retry": {"count": 2, "delay": 60},
+        "retries": {"count": 2, "delay": 60},
     }
 
 
@@ -163,8 +161,8 @@ def test_unresolved_spec_survives_json_round_trip():
 def test_parameter_value_is_never_rendered_as_template():
     tasks = {
         "a": JOB,
-        "b": {"job": {"argv": ["echo", "{{ params.text }}", "{{ tasks.a.output }}", "{{ params.text }}!"]}},
-        "c": {"job": {"argv": ["echo", "{{ params.text }}"]}},
+        "b": {"argv": ["echo", "{{ params.text }}", "{{ tasks.a.output }}", "{{ params.text }}!"]},
+        "c": {"argv": ["echo", "{{ params.text }}"]},
     }
     text = "{{ run.owner }} {% for %} {{ tasks.a.output }}"
     planned = plan(tasks, {"text": text}, params={"text": ""})
@@ -184,11 +182,11 @@ def test_run_priority_overrides_task_priorities():
 
 
 def test_defaults_apply_to_fields_that_task_does_not_set():
-    tasks = {"a": JOB, "b": {**JOB, "retry": {"delay": 1}}, "c": {**JOB, "retry": 0, "on_lost": "hold"}}
-    a, b, c = plan(tasks, defaults={"retry": 3, "on_lost": "fail", "lease": "5m"}).tasks
-    assert a.policy == TaskPolicy(retry=RetryPolicy(count=3), on_lost="fail", lease_s=300)
-    assert b.policy.retry == RetryPolicy(count=3, delay=timedelta(seconds=1))
-    assert (c.policy.retry.count, c.policy.on_lost) == (0, "hold")
+    tasks = {"a": JOB, "b": {**JOB, "retries": {"delay": 1}}, "c": {**JOB, "retries": 0, "on_lost": "hold"}}
+    a, b, c = plan(tasks, defaults={"retries": 3, "on_lost": "fail", "lease": "5m"}).tasks
+    assert a.policy == TaskPolicy(retries=RetryPolicy(count=3), on_lost="fail", lease_s=300)
+    assert b.policy.retries == RetryPolicy(count=3, delay=timedelta(seconds=1))
+    assert (c.policy.retries.count, c.policy.on_lost) == (0, "hold")
 
 
 def test_definitions_and_constant_tasks_are_cached():
@@ -215,9 +213,9 @@ def test_all_problems_are_reported_together():
             "workflow": "Bad Name",
             "version": 1.0,
             "tasks": {
-                "a": {"need": ["b"], "job": {"argv": ["x"]}},
-                "b": {"job": {"argvs": ["x"]}},
-                "c": {"job": {"argv": ["{{ params.x }}"]}, "needs": ["bb"]},
+                "a": {"need": ["b"], "argv": ["x"]},
+                "b": {**JOB, "argvs": ["x"]},
+                "c": {"argv": ["{{ params.x }}"], "needs": ["bb"]},
                 "-": JOB,
             },
         }
@@ -225,9 +223,8 @@ def test_all_problems_are_reported_together():
     assert found == (
         "version: expected text, got the number 1.0 (put it in quotes)",
         "tasks.a.need: unknown field 'need'; did you mean 'needs'?",
-        "tasks.b.job: the command is missing; write argv: [PROGRAM, ARGUMENT, …] or shell: SCRIPT",
-        "tasks.b.job.argvs: unknown field 'argvs'; did you mean 'argv'?",
-        "tasks.c.job.argv[0]: params.x: the workflow has no such parameter",
+        "tasks.b.argvs: unknown field 'argvs'; did you mean 'argv'?",
+        "tasks.c.argv[0]: params.x: the workflow has no such parameter",
         "tasks.c.needs[0]: there is no task 'bb'; did you mean 'b'?",
         f"tasks.-: '-' is not a valid name: {TASK_NAME_RULE}",
     )
@@ -236,17 +233,15 @@ def test_all_problems_are_reported_together():
 @pytest.mark.parametrize(
     ("task", "description"),
     [
-        ({"job": {"argv": "ls"}}, "tasks.t.job.argv: expected a list, got the text 'ls'; write [ls]"),
-        ({"job": {"argv": "a \x1b[J"}}, "tasks.t.job.argv: expected a list, got the text 'a \\x1b[J'; write [a, �[J]"),
-        ({"job": {"argv": []}}, "tasks.t.job.argv: must not be empty"),
-        ({"job": {"argv": [None]}}, "tasks.t.job.argv[0]: expected text, got nothing (null)"),
-        ({"job": {"argv": ["a"], "shell": "b"}}, "tasks.t.job: has both argv and shell; keep one of them"),
-        ({"job": {"argv": ["a"], "files": {"../x": "y"}}}, "must be a relative path inside the run directory"),
-        ({"job": {"argv": ["a"], "files": {"x": "y" * 300_000}}}, "more than 256 KiB"),
-        ({"job": {"argv": ["a"], "env": {"A B": "y"}}}, "tasks.t.job.env.A B"),
-        ({"job": ["a"]}, "tasks.t.job: expected a mapping, got a list"),
-        ({"job": {"argv": ["a"], "user": "x"}}, "tasks.t.job.user: 'user' is not supported yet"),
-        ({"job": {"argv": ["a"], "limits": "x"}}, "'limits'; write limits: [NAME] in the task, next to job:"),
+        ({"argv": "ls"}, "tasks.t.argv: expected a list, got the text 'ls'; write [ls]"),
+        ({"argv": "a \x1b[J"}, "tasks.t.argv: expected a list, got the text 'a \\x1b[J'; write [a, �[J]"),
+        ({"argv": []}, "tasks.t.argv: must not be empty"),
+        ({"argv": [None]}, "tasks.t.argv[0]: expected text, got nothing (null)"),
+        ({"argv": ["a"], "shell": "b"}, "tasks.t: has both argv and shell; keep one of them"),
+        ({"argv": ["a"], "files": {"../x": "y"}}, "must be a relative path inside the run directory"),
+        ({"argv": ["a"], "files": {"x": "y" * 300_000}}, "more than 256 KiB"),
+        ({"argv": ["a"], "env": {"A B": "y"}}, "tasks.t.env.A B"),
+        ({"argv": ["a"], "user": "x"}, "tasks.t.user: 'user' is not supported yet"),
         ({**JOB, "if": "true"}, "tasks.t.if: unknown field 'if'; write when: EXPRESSION in a task"),
         ({**JOB, "loop": ["a"]}, "tasks.t.loop: unknown field 'loop'; write for_each: [ITEM, …] in a task"),
         ({**JOB, "trigger_rule": "all_done"}, "to run a task after a failure, write join: all_done"),
@@ -278,10 +273,10 @@ def test_all_problems_are_reported_together():
         ({"stage": [{"from": "https://a", "to": "b", "sha256": "x"}]}, "64 characters of 0-9 and a-f"),
         ({"stage": [{"from": "b", "to": "file:x", "sha256": "a" * 64}]}, "remove it for outgoing ones"),
         ({"stage": [{"frm": "https://a", "to": "b", "from": "x:y"}]}, "unknown field 'frm'; did you mean 'from'?"),
-        ({"env": {"packages": {"spack": ["a"]}}}, "env.packages: No environment builder named 'spack' is installed"),
-        ({"env": {"pip": ["--index-url=x"]}}, "options do not belong here"),
-        ({"env": {"pip": {"python": 3.11}}}, "env.pip.python: expected text, got the number 3.11 (put it in quotes)"),
-        ({"env": {"pip": {"python": "latest"}}}, "not a Python version such as '3.11'"),
+        ({"environment": {"packages": {"spack": ["a"]}}}, "No environment builder named 'spack' is installed"),
+        ({"environment": {"pip": ["--index-url=x"]}}, "options do not belong here"),
+        ({"environment": {"pip": {"python": 3.11}}}, "environment.pip.python: expected text, got the number 3.11"),
+        ({"environment": {"pip": {"python": "latest"}}}, "not a Python version such as '3.11'"),
         ({"call": {"function": "thumb"}}, ("tasks.t.call.function: 'thumb' is not a valid function name; "
 "write APP.NAME, such as images.thumbnail")),
         ({"call": {"function": "{{ params.x }}.y"}}, "is not a valid function name"),
@@ -291,11 +286,11 @@ def test_all_problems_are_reported_together():
         ({**JOB, "slots": 0}, "tasks.t.slots: must be at least 1, not 0"),
         ({**JOB, "timeout": "5 parsecs"}, "tasks.t.timeout: '5 parsecs' is not a duration; write"),
         ({**JOB, "timeout": 0}, "tasks.t.timeout: must be longer than 0"),
-        ({**JOB, "timeout": "{{ params.t }}"}, "templates are allowed inside env, stage, job and call only"),
+        ({**JOB, "timeout": "{{ params.t }}"}, "templates are allowed only in"),
         ({**JOB, "on_lost": "retri"}, "did you mean 'retry'?"),
-        ({**JOB, "retry": {"cuont": 1}}, "tasks.t.retry.cuont: unknown field 'cuont'; did you mean 'count'?"),
-        ({**JOB, "retry": {"on": ["exitt"]}}, "tasks.t.retry.on[0]: 'exitt' is not a failure cause; expected"),
-        ({**JOB, "retry": {"on": ["exitt"]}}, "such as exit:75; did you mean 'exit'?"),
+        ({**JOB, "retries": {"cuont": 1}}, "tasks.t.retries.cuont: unknown field 'cuont'; did you mean 'count'?"),
+        ({**JOB, "retries": {"on": ["exitt"]}}, "tasks.t.retries.on[0]: 'exitt' is not a failure cause; expected"),
+        ({**JOB, "retries": {"on": ["exitt"]}}, "such as exit:75; did you mean 'exit'?"),
         ({**JOB, "needs": "u"}, "tasks.t.needs: expected a list, got the text 'u'; write [u]"),
         ({**JOB, "needs": [{"task": "u", "case": 5}]}, "tasks.t.needs[0].case[0]: expected text, got the number 5"),
         ({**JOB, "when": 5}, "tasks.t.when: expected an expression such as params.size > 10, got the number 5"),
@@ -304,31 +299,30 @@ def test_all_problems_are_reported_together():
         ({**JOB, "needs": [{"task": "u" * 1000, "each": True}]}, "tasks.t.needs[0]: there is no task 'uuu"),
         ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not supported yet"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
-        ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow, driver, external; this one has job and call"),
-        ({}, "one of shell, argv, env, stage, job, call, switch, workflow, driver, external; this one has none"),
-        ("ls", ("tasks.t: expected a mapping with one of shell, argv, env, stage, job, call, switch, workflow, "
+        ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow, driver, external; this one has argv and call"),
+        ({}, "one of shell, argv, environment, stage, call, switch, workflow, driver, external; this one has none"),
+        ("ls", ("tasks.t: expected a mapping with one of shell, argv, environment, stage, call, switch, workflow, "
 "driver, external, got the")),
-        ({"job": {"shell": "echo '{{ run.id }}'"}}, "tasks.t.job.shell: {{ run.id }} is inside single quotes"),
-        ({"job": {"shell": ""}}, "expected the text of a script"),
-        ({"job": {"argv": ["{% if x %}"]}}, "tasks.t.job.argv[0]: statements such as {% for %}"),
-        ({"job": {"argv": ["{{ foo }}"]}}, "tasks.t.job.argv[0]: unknown name 'foo'"),
-        ({"job": {"argv": ["x"], "environment": {}}}, "environment: write pip, conda or container"),
-        ({"job": "echo hi"}, 'expected a mapping, got the text \'echo hi\'; write {shell: "echo hi"}'),
-        ({"job": {"command": "ls", "argv": ["a"]}}, "unknown field 'command'; write shell: SCRIPT or argv: [PROGRAM"),
+        ({"shell": "echo '{{ run.id }}'"}, "tasks.t.shell: {{ run.id }} is inside single quotes"),
+        ({"shell": ""}, "expected the text of a script"),
+        ({"argv": ["{% if x %}"]}, "tasks.t.argv[0]: statements such as {% for %}"),
+        ({"argv": ["{{ foo }}"]}, "tasks.t.argv[0]: unknown name 'foo'"),
+        ({"argv": ["x"], "environment": {"FOO": "bar"}}, "write env for variables"),
+        ({"command": "ls", "argv": ["a"]}, "unknown field 'command'; write shell: SCRIPT or argv: [PROGRAM"),
         ({**JOB, "depends_on": ["u"]}, "tasks.t.depends_on: unknown field 'depends_on'; write needs: [TASK, …]"),
-        ({**JOB, "retry": {"times": 3}}, "tasks.t.retry.times: unknown field 'times'; write retry: 3"),
-        ({**JOB, "retry": "many"}, "tasks.t.retry: expected a number of retries, such as 3, or a mapping"),
+        ({**JOB, "retries": {"times": 3}}, "tasks.t.retries.times: unknown field 'times'; write retries: 3"),
+        ({**JOB, "retries": "many"}, "tasks.t.retries: expected a number of retries, such as 3, or a mapping"),
         ({"stage": [{"from": "gopher://b/{{ run.id }}", "to": "y"}]}, "not gopher:"),
         ({"stage": [{"from": "y", "to": "https://b/{{ run.id }}"}]}, "https: supports only downloads"),
         ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, ("staging supports file:, http:, https:, s3:, scp:, sftp:, "
 "not gopher:")),
         ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: supports only downloads; upload with a scheme"),
-        ({"env": {"pip": ["pandas=="]}}, "'pandas==' is not a requirement such as numpy==2.1.3"),
-        ({"env": {"pip": ["not a package!"]}}, "'not a package!' is not a requirement"),
-        ({"env": {"pip": {"python": "2.7"}}}, "'2.7' is not a Python version such as '3.11'"),
+        ({"environment": {"pip": ["pandas=="]}}, "'pandas==' is not a requirement such as numpy==2.1.3"),
+        ({"environment": {"pip": ["not a package!"]}}, "'not a package!' is not a requirement"),
+        ({"environment": {"pip": {"python": "2.7"}}}, "'2.7' is not a Python version such as '3.11'"),
         ({"call": {"function": "a.b", "args": {"x": "{{ 99999999999999999999 }}"}}}, "between -2^63 and 2^63"),
-        ({"job": {"argv": ["a\0"]}}, "text cannot contain the character NUL"),
-        ({"job": {"argv": [float("nan")]}}, "a number must be finite"),
+        ({"argv": ["a\0"]}, "text cannot contain the character NUL"),
+        ({"argv": [float("nan")]}, "a number must be finite"),
         ({"call": {"function": "a.b", "args": {"x": 2**70}}}, "write a larger one as text"),
         ({"call": {"function": "a.b", "args": {"x": object()}}}, "a Python object is not a JSON value"),
         ({"call": {"function": "a.b", "args": {1: 2}}}, "the number 1 is used as a key"),
@@ -367,7 +361,7 @@ def test_invalid_top_level_field_has_clear_error_message(top, description):
     ],
 )  # fmt: skip
 def test_pep_508_requirements_are_accepted(requirement):
-    assert plan({"t": {"env": {"pip": [requirement]}}}).tasks[0].spec["pip"]["packages"] == [requirement]
+    assert plan({"t": {"environment": {"pip": [requirement]}}}).tasks[0].spec["pip"]["packages"] == [requirement]
 
 
 CALL = {"call": {"function": "a.b"}}
@@ -428,7 +422,7 @@ def test_large_parameter_used_in_many_tasks_is_rejected():
 
 
 def test_workflow_size_limit_counts_serialized_bytes(monkeypatch):
-    definition = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["echo", "щ" * 500]}}}}
+    definition = {"workflow": "w", "tasks": {"t": {"argv": ["echo", "щ" * 500]}}}
     size_bytes = len(json.dumps(definition, ensure_ascii=False, separators=(",", ":")).encode())
     assert len(requests.serialize_definition(definition).encode()) == size_bytes
     monkeypatch.setattr(workflow_spec, "MAX_WORKFLOW_BYTES", size_bytes)
@@ -450,7 +444,7 @@ def test_dependency_cycle_is_reported():
 
 
 def test_task_that_uses_its_own_output_is_cycle():
-    assert "a → a" in only_problem({"a": {"job": {"argv": ["{{ tasks.a.output }}"]}}})
+    assert "a → a" in only_problem({"a": {"argv": ["{{ tasks.a.output }}"]}})
 
 
 def test_long_dependency_chain_is_accepted():
@@ -463,8 +457,8 @@ def test_long_dependency_chain_is_accepted():
     [
         {**JOB, "nees": []},
         {**JOB, "needs": [f"nothing-{n}" for n in range(20)]},
-        {"job": {"argv": ["{{ tasks.nothing.output }}"] * 20}},
-        {"job": {"argv": [None] * 100, **{f"x{n}": 1 for n in range(100)}}},
+        {"argv": ["{{ tasks.nothing.output }}"] * 20},
+        {"argv": [None] * 100, **{f"x{n}": 1 for n in range(100)}},
     ],
 )
 def test_large_workflow_with_many_problems_is_rejected_quickly(task):
@@ -508,8 +502,8 @@ def test_all_invalid_parameters_are_reported_together():
 def test_parameter_that_makes_spec_invalid_is_rejected_at_submission():
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.stage\[0\]: '/etc/x' must be a relative path inside"):
         plan({"t": {"stage": [{"from": "file:x", "to": "{{ params.to }}"}]}}, {"to": "/etc/x"}, params={"to": ""})
-    tasks = {"t": {"job": {"argv": ["x", "{{ params.o.b }}", "{{ tasks.u.output }}"]}}, "u": JOB}
-    with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.job\.argv\[1\]: params.o has no 'b'; it has a"):
+    tasks = {"t": {"argv": ["x", "{{ params.o.b }}", "{{ tasks.u.output }}"]}, "u": JOB}
+    with pytest.raises(InvalidWorkflowError, match=r"tasks\.t\.argv\[1\]: params.o has no 'b'; it has a"):
         plan(tasks, params={"o": {"type": "object", "default": {"a": 1}}})
 
 
@@ -533,7 +527,7 @@ def test_missing_or_mismatched_output_fails_task_with_reason(outputs, descriptio
 
 
 def test_output_of_wrong_type_is_reported_with_field():
-    spec = plan({"a": JOB, "b": {"job": {"argv": ["{{ tasks.a.output }}"]}}}).tasks[1].spec
+    spec = plan({"a": JOB, "b": {"argv": ["{{ tasks.a.output }}"]}}).tasks[1].spec
     with pytest.raises(TaskFailedError, match=r"task 'b', argv\[0\]: expected text, got a mapping"):
         with_outputs(spec, {"a": {"b": 1}})
 
@@ -551,7 +545,7 @@ def test_error_in_stage_item_uses_path_as_written():
 
 
 def test_argv_can_be_single_template():
-    spec = plan({"a": JOB, "b": {"job": {"argv": "{{ tasks.a.output.argv }}"}}}).tasks[1].spec
+    spec = plan({"a": JOB, "b": {"argv": "{{ tasks.a.output.argv }}"}}).tasks[1].spec
     assert with_outputs(spec, {"a": {"argv": ["x", 1, 2.5, False]}})["argv"] == ["x", "1", "2.5", "false"]
 
 
@@ -614,7 +608,7 @@ FIELD = st.sampled_from(
         "defaults",
         "tasks",
         "needs",
-        "retry",
+        "retries",
         "timeout",
         "priority",
         "slots",
@@ -640,7 +634,7 @@ FIELD = st.sampled_from(
         "on",
         "count",
         "sha256",
-        "class",
+        "task_class",
     ]
 )
 TEXT = st.text(max_size=6) | st.sampled_from(
@@ -652,7 +646,7 @@ WORKFLOW_LIKE = st.recursive(
     max_leaves=25,
 )
 SECTION = st.fixed_dictionaries(
-    {}, optional=dict.fromkeys(["env", "stage", "job", "call", "needs", "retry"], WORKFLOW_LIKE)
+    {}, optional=dict.fromkeys(["environment", "stage", "argv", "call", "needs", "retries"], WORKFLOW_LIKE)
 )
 NEARLY_VALID = st.fixed_dictionaries(
     {"workflow": st.just("w"), "tasks": st.dictionaries(st.sampled_from("abc"), SECTION | WORKFLOW_LIKE, max_size=3)},
@@ -661,8 +655,8 @@ NEARLY_VALID = st.fixed_dictionaries(
 
 
 @given(WORKFLOW_LIKE | NEARLY_VALID | JSON)
-@example({"workflow": "w", "tasks": {"a": {"job": {"argv": [[[[[[[]]]]]]]}}}})
-@example({"workflow": "w", "tasks": {"a": {"retry": {"backoff": 10**400}, "job": {}}}})
+@example({"workflow": "w", "tasks": {"a": {"argv": [[[[[[[]]]]]]]}}})
+@example({"workflow": "w", "tasks": {"a": {"retries": {"backoff": 10**400}, "job": {}}}})
 def test_arbitrary_json_raises_only_validation_error(definition):
     with suppress(InvalidWorkflowError):
         WorkflowDefinition.parse(definition).plan({}, run=RUN)
@@ -734,9 +728,7 @@ def test_fields_shared_by_many_tasks_are_validated_once(monkeypatch: pytest.Monk
         return check(model, *given)
 
     monkeypatch.setattr(fields, "validate_model", counted)
-    tasks = {
-        f"t{n}": {"job": {"argv": ["echo", str(n)]}, "retry": 2, "needs": [f"t{n - 1}"] if n else []} for n in range(50)
-    }
+    tasks = {f"t{n}": {"argv": ["echo", str(n)], "retries": 2, "needs": [f"t{n - 1}"] if n else []} for n in range(50)}
     plan = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RUN)
     assert [task.needs for task in plan.tasks] == [(), *((n,) for n in range(49))]
     assert checked.count(fields.TaskFieldsSpec) == 1
@@ -744,7 +736,7 @@ def test_fields_shared_by_many_tasks_are_validated_once(monkeypatch: pytest.Monk
 
 def test_spec_that_uses_attempt_is_resolved_for_each_attempt():
     job = {"argv": ["a", "{{ params.x }}", "{{ attempt + 1 }}"]}
-    (task,) = plan({"t": {"job": job}}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
+    (task,) = plan({"t": job}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
     assert (task.is_unresolved, task.needs) == (True, ())
     bodies = [resolve_spec(task.spec, {}, attempt=attempt, eval_budget=TemplateCostBudget()) for attempt in (1, 2)]
     assert [body["argv"] for body in bodies] == [["a", "{{ attempt }}", "2"], ["a", "{{ attempt }}", "3"]]
@@ -752,22 +744,22 @@ def test_spec_that_uses_attempt_is_resolved_for_each_attempt():
 
 def test_spec_invalid_for_every_attempt_is_rejected_at_submission():
     with pytest.raises(InvalidWorkflowError, match="files"):
-        plan({"t": {"job": {"argv": ["a"], "env": {"N": "{{ attempt }}"}, "files": {"../x": ""}}}})
+        plan({"t": {"argv": ["a"], "env": {"N": "{{ attempt }}"}, "files": {"../x": ""}}})
 
 
 @pytest.mark.parametrize("template", ["{{ previous_output | default({}) }}", "{{ {} }}", "{{ [attempt] }}"])
 def test_template_invalid_for_every_run_is_rejected_at_parse_time(template):
-    task = {"job": {"argv": ["a"], "env": {"F": template}}, "repeat": {"max": 2}}
-    assert only_problem({"t": task}).startswith("tasks.t.job.env.F: expected text, got a ")
+    task = {"argv": ["a"], "env": {"F": template}, "repeat": {"max": 2}}
+    assert only_problem({"t": task}).startswith("tasks.t.env.F: expected text, got a ")
 
 
 @pytest.mark.parametrize(
     ("fields", "description"),
     [
-        ({"retry": {"grow": {"timeout": "2x"}}}, "retry.grow.timeout: the task sets no timeout to grow"),
-        ({"retry": {"grow": {"memory": "2x"}}}, "retry.grow.memory: the task sets no memory to grow"),
+        ({"retries": {"grow": {"timeout": "2x"}}}, "retries.grow.timeout: the task sets no timeout to grow"),
+        ({"retries": {"grow": {"memory": "2x"}}}, "retries.grow.memory: the task sets no memory to grow"),
         (
-            {"timeout": "2h", "retry": {"grow": {"timeout": ["1h"]}}},
+            {"timeout": "2h", "retries": {"grow": {"timeout": ["1h"]}}},
             "the first step must be longer than the task's timeout",
         ),
     ],
@@ -779,20 +771,20 @@ def test_retry_grow_requires_valid_base_value(fields, description):
 @pytest.mark.parametrize(
     ("change", "description"),
     [
-        ({"timeout": {"y": 1}}, "tasks.t.retry.change.timeout.y: the workflow has no such parameter"),
+        ({"timeout": {"y": 1}}, "tasks.t.retries.change.timeout.y: the workflow has no such parameter"),
         ({"timeout": {"unused": 1}}, "no template of the task uses params.unused"),
-        ({"exit:3": {"x": "many"}}, "tasks.t.retry.change.exit:3.x: "),
+        ({"exit:3": {"x": "many"}}, "tasks.t.retries.change.exit:3.x: "),
         ({"lost": {"x": 1}}, "'lost' is retried automatically"),
         ({"timeout": {"x": "x" * 20_000}}, "is larger than 16 KiB"),
     ],
 )
 def test_invalid_retry_parameter_change_is_rejected(change, description):
-    task = {"job": {"argv": ["a", "{{ params.x }}"]}, "retry": {"count": 1, "change": change}}
+    task = {"argv": ["a", "{{ params.x }}"], "retries": {"count": 1, "change": change}}
     assert description in only_problem({"t": task}, params={"x": 1, "unused": 1})
 
 
 def test_default_retry_grow_is_ignored_for_task_without_that_field():
-    plan({"t": JOB}, defaults={"retry": {"grow": {"timeout": "2x"}}})
+    plan({"t": JOB}, defaults={"retries": {"grow": {"timeout": "2x"}}})
 
 
 @pytest.mark.parametrize(
@@ -804,7 +796,7 @@ def test_default_retry_grow_is_ignored_for_task_without_that_field():
 )
 def test_reserved_field_is_rejected_with_specific_message(fields: dict[str, object], description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["x"]}, **fields}}})
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"argv": ["x"], **fields}}})
 
 
 @pytest.mark.parametrize(
@@ -817,7 +809,7 @@ def test_reserved_field_is_rejected_with_specific_message(fields: dict[str, obje
     ],
 )
 def test_always_invalid_conditions_and_lists_are_found_statically(task: dict[str, Any], description: str) -> None:
-    inner = {"tasks": {"t": {**task, "job": {"argv": ["true"]}}}}
+    inner = {"tasks": {"t": {**task, "argv": ["true"]}}}
     outer = {"workflows": {"in": inner}, "tasks": {"t": {"workflow": "in"}}}
     for top, place in ((inner, ()), (outer, ("workflows", "in"))):
         (problem,) = WorkflowDefinition.parse({"workflow": "w", **top}).find_static_problems()
@@ -826,7 +818,7 @@ def test_always_invalid_conditions_and_lists_are_found_statically(task: dict[str
 
 
 def test_parameter_dependent_values_are_not_static_problems() -> None:
-    tasks = {"t": {"for_each": "params.files", "when": "params.wanted", "job": {"argv": ["true"]}}}
+    tasks = {"t": {"for_each": "params.files", "when": "params.wanted", "argv": ["true"]}}
     params = {"files": {"type": "list"}, "wanted": {"type": "boolean"}}
     assert WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": tasks}).find_static_problems() == []
 

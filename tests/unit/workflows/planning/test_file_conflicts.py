@@ -14,7 +14,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 
 
 def job(inputs: list[str] | None = None, outputs: list[str] | None = None, **fields: Any) -> dict[str, Any]:
-    return {"job": {"argv": ["true"], "inputs": inputs or [], "outputs": outputs or []}, **fields}
+    return {"argv": ["true"], "inputs": inputs or [], "outputs": outputs or [], **fields}
 
 
 def problems(tasks: dict[str, Any], **top: Any) -> list[str]:
@@ -49,7 +49,7 @@ def test_run_directory_itself_is_rejected_as_input() -> None:
 
 def test_maps_over_the_same_items_cannot_write_the_same_files() -> None:
     (description,) = problems({name: writes("{{ item }}.bam", for_each=[1, 2]) for name in "ab"})
-    assert description.startswith("tasks.b.job.outputs: {{ item }}.bam: 'a' may write {{ item }}.bam at the same time")
+    assert description.startswith("tasks.b.outputs: {{ item }}.bam: 'a' may write {{ item }}.bam at the same time")
     assert not problems({"a": writes("{{ item }}.bam", for_each=[1]), "b": writes("{{ item }}.bam", for_each=[2])})
 
 
@@ -58,7 +58,7 @@ def test_job_and_stage_task_cannot_write_the_same_file() -> None:
 
 
 def test_ordered_tasks_may_share_files() -> None:
-    between = {"a": writes("x"), "b": {"needs": ["a"], "job": {"argv": ["true"]}}}
+    between = {"a": writes("x"), "b": {"needs": ["a"], "argv": ["true"]}}
     assert not problems({**between, "c": job(["x"], ["x"], needs=["b"]), "d": job(["x"], needs=["c"])})
     assert not problems({"a": writes("x"), "last": writes("x")}, **{"finally": ["last"]})
 
@@ -107,7 +107,7 @@ def test_readers_of_same_file_are_not_compared_pairwise() -> None:
 
 
 def job_with_file(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
-    return {"job": {"argv": ["true"], "files": {name: content}}, **fields}
+    return {"argv": ["true"], "files": {name: content}, **fields}
 
 
 @pytest.mark.parametrize("other", [
@@ -121,7 +121,7 @@ def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -
 
 @pytest.mark.parametrize("other", [
     job_with_file("a"), job_with_file("b", "other.sh"), job_with_file("b", needs=["c"]),
-    {"job": {"argv": ["true"], "files": {"run.sh": "b"}, "outputs": ["x"]}},
+    {"argv": ["true"], "files": {"run.sh": "b"}, "outputs": ["x"]},
 ])  # fmt: skip
 def test_files_that_cannot_conflict_are_accepted(other: dict[str, Any]) -> None:
     assert not problems({"a": job_with_file("a"), "b": other, "c": job(needs=["a"])})
@@ -133,7 +133,7 @@ def test_conflicting_files_are_rejected_when_the_analysis_gives_up(monkeypatch: 
 
 
 def test_two_spellings_of_one_file_in_a_job_are_rejected() -> None:
-    (description,) = problems({"a": {"job": {"argv": ["true"], "files": {"d/x": "1", "./d//x": "2"}}}})
+    (description,) = problems({"a": {"argv": ["true"], "files": {"d/x": "1", "./d//x": "2"}}})
     assert "are the same file" in description
 
 

@@ -36,7 +36,7 @@ workflows:
   inner: {tasks: {t: {argv: ["true"]}}}
 tasks:
   make: {shell: "echo {{ attempt }} > a.txt", outputs: [a.txt], temporary: [a.txt], priority: 0, cache: false}
-  read: {shell: cat a.txt, inputs: [a.txt], site: lab, limits: [db, "w:{{ params.mode }}"], slots: 2, class: bulk}
+  read: {shell: cat a.txt, inputs: [a.txt], site: lab, limits: [db, "w:{{ params.mode }}"], slots: 2, task_class: bulk}
   first: {call: {function: demo.f}, group: few, timeout: 1m, awaits: {dataset: d}}
   choose: {switch: {on: params.mode, cases: {a: left, b: right}}}
   left: {call: {function: demo.f}, needs: [{task: choose, case: left}]}
@@ -80,7 +80,7 @@ def test_loaded_definition_equals_parsed_one(source: str | Path, parser: Mock) -
 
 def test_planner_version_changes_with_the_plans() -> None:
     checksum = str(load_workflow(MANY_FEATURES).stored_plan)[:16]
-    assert (stored_plan.PLANNER_VERSION, checksum) == (8, "b6876a2143df3c7f"), (
+    assert (stored_plan.PLANNER_VERSION, checksum) == (9, "e9bb3184b3b1645d"), (
         "increase PLANNER_VERSION, then update both"
     )
 

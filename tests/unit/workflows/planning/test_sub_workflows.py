@@ -9,7 +9,7 @@ import pytest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
 
-JOB = {"job": {"argv": ["true"]}}
+JOB = {"argv": ["true"]}
 
 
 def parse(**workflows: Any) -> WorkflowDefinition:
@@ -51,4 +51,4 @@ def test_workflow_with_sub_workflows_has_lower_size_limit() -> None:
     with pytest.raises(
         InvalidWorkflowError, match=r"workflows: a workflow with sub-workflows can have at most 524,288 characters"
     ):
-        parse(one={"tasks": {"b": {"job": {"argv": ["x" * 600_000]}}}})
+        parse(one={"tasks": {"b": {"argv": ["x" * 600_000]}}})

@@ -22,7 +22,7 @@ SCHEMA = build_json_schema()
 VALIDATOR = Draft202012Validator(SCHEMA)
 
 SECTIONS = {
-    "env": ["{}", "{pip: {packages: [a==1], python: '3.11'}}", "{conda: [a=1], pip: [b]}"],
+    "environment": ["{}", "{pip: {packages: [a==1], python: '3.11'}}", "{conda: [a=1], pip: [b]}"],
     "stage": ["[{from: 'https://h/x', to: x}, {from: x, to: 'file:y'}]"],
     "job": [
         "{argv: [a, 1, true, '{{ params.p }}'], env: {A: 1}, files: {a: b}}",
@@ -32,63 +32,64 @@ SECTIONS = {
             "{argv: [a], before: {shell: b, skip_exit: 5}, after: {argv: [c], always: true, sets_result: true, "
             "timeout: 1m}}"
         ),
-        "{application: gromacs, args: [a, 1], target: hpc, options: {partition: gpu, qos: a, account: b}}",
-        "{argv: [a], resources: {cpus: 0.5, memory: 8 GiB, disk: '{{ params.p }}GB', gpus: 1, time: 2h}}",
+        "{application: gromacs, args: [a, 1], target: hpc, target_options: {partition: gpu, qos: a, account: b}}",
+        "{argv: [a], resources: {cpus: 0.5, memory: 8 GiB, disk: '{{ params.p }}GB', gpus: 1}}",
     ],
     "call": ["{function: a.b}", "{function: a.b, args: {x: [1]}, once: true}"],
 }
 TOPS = [
-    "", "version: '1'", "description: d", "defaults: {retry: 3, timeout: 1h30m}",
-    "defaults: {retry: {count: 1, delay: 0.5, backoff: 3, max_delay: 1d, on: [exit, 'exit:75'], not_on: [timeout]}}",
+    "", "version: '1'", "description: d", "defaults: {retries: 3, timeout: 1h30m}",
+    "defaults: {retries: {count: 1, delay: 0.5, backoff: 3, max_delay: 1d, on: [exit, 'exit:75'], not_on: [timeout]}}",
     "defaults: {slots: 3, on_lost: hold, lease: 5m}",
-    "defaults: {timeout: 1m, retry: {grow: {timeout: 2x, memory: [4GiB, 16GiB], max: {timeout: 4h, memory: 8GiB}}}}",
-    "defaults: {timeout: 1m, retry: {grow: {timeout: [5m, 2h], max: 1h}, change: {}}}",
+    "defaults: {timeout: 1m, retries: {grow: {timeout: 2x, memory: [4GiB, 16GiB], max: {timeout: 4h, memory: 8GiB}}}}",
+    "defaults: {timeout: 1m, retries: {grow: {timeout: [5m, 2h], max: 1h}, change: {}}}",
 ]  # fmt: skip
 VALID = [
     f"workflow: w\nparams: {{p: x, q: {{type: list, required: false}}, r: null, s: {{default: 1}},"
     f" n: {{min: 1, max: 2.5, choices: [1, 2]}}, t: {{pattern: a, default: a}}, u: {{type: url}}}}\n{top}\n"
-    f"tasks:\n  t: {{{kind}: {section}, priority: 0, start_timeout: 5m, deadline: 10}}\n"
+    f"tasks:\n  t: {{{section[1:-1] if kind == 'job' else f'{kind}: {section}'}, "
+    "priority: 0, start_timeout: 5m, deadline: 10}\n"
     for top in TOPS
     for kind, sections in SECTIONS.items()
     for section in sections
 ]
 INVALID = [
-    "tasks: {t: {job: {argv: [a]}}}",
-    "workflow: W\ntasks: {t: {job: {argv: [a]}}}",
+    "tasks: {t: {argv: [a]}}",
+    "workflow: W\ntasks: {t: {argv: [a]}}",
     "workflow: w\ntasks: {}",
-    "workflow: w\nversion: 1\ntasks: {t: {job: {argv: [a]}}}",
-    "workflow: w\nschedule: {crom: daily}\ntasks: {t: {job: {argv: [a]}}}",
+    "workflow: w\nversion: 1\ntasks: {t: {argv: [a]}}",
+    "workflow: w\nschedule: {crom: daily}\ntasks: {t: {argv: [a]}}",
     "workflow: w\ntasks: {t: {}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, call: {function: a.b}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], shell: b}}}",
+    "workflow: w\ntasks: {t: {argv: [a], call: {function: a.b}}}",
+    "workflow: w\ntasks: {t: {argv: [a], shell: b}}",
     "workflow: w\ntasks: {t: {job: {}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], application: b}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], options: {partition: -a}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], options: {uid: a}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [[a]]}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], before: {argv: [b], shell: c}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], before: {argv: [b], skip_exit: 0}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], after: {always: true}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, retry: {on: [lost]}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, timeout: 1m, retry: {grow: {timeout: 2}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, priority: 10}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, timeout: 5 parsecs}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, retry: {cuont: 1}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, needs: a}}",
+    "workflow: w\ntasks: {t: {argv: [a], application: b}}",
+    "workflow: w\ntasks: {t: {argv: [a], target_options: {partition: -a}}}",
+    "workflow: w\ntasks: {t: {argv: [a], target_options: {uid: a}}}",
+    "workflow: w\ntasks: {t: {argv: [[a]]}}",
+    "workflow: w\ntasks: {t: {argv: [a], before: {argv: [b], shell: c}}}",
+    "workflow: w\ntasks: {t: {argv: [a], before: {argv: [b], skip_exit: 0}}}",
+    "workflow: w\ntasks: {t: {argv: [a], after: {always: true}}}",
+    "workflow: w\ntasks: {t: {argv: [a], retries: {on: [lost]}}}",
+    "workflow: w\ntasks: {t: {argv: [a], timeout: 1m, retries: {grow: {timeout: 2}}}}",
+    "workflow: w\ntasks: {t: {argv: [a], priority: 10}}",
+    "workflow: w\ntasks: {t: {argv: [a], timeout: 5 parsecs}}",
+    "workflow: w\ntasks: {t: {argv: [a], retries: {cuont: 1}}}",
+    "workflow: w\ntasks: {t: {argv: [a], needs: a}}",
     "workflow: w\ntasks: {t: {stage: []}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], files: '{{ run.id }}'}}}",
+    "workflow: w\ntasks: {t: {argv: [a], files: '{{ run.id }}'}}",
     "workflow: w\ntasks: {t: {switch: {cases: '{{ run.id }}'}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, for_each: {over: 2}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a]}, limits: {name: a, unit: 2}}}",
-    "workflow: w\nworkflows: {s: {tasks: {t: {job: {argv: [a]}, neds: []}}}}\ntasks: {t: {workflow: s}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], resources: {memory: 8}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], resources: {cpus: 0}}}}",
-    "workflow: w\ntasks: {t: {job: {argv: [a], resources: {mem: 8GiB}}}}",
+    "workflow: w\ntasks: {t: {argv: [a], for_each: {over: 2}}}",
+    "workflow: w\ntasks: {t: {argv: [a], limits: {name: a, unit: 2}}}",
+    "workflow: w\nworkflows: {s: {tasks: {t: {argv: [a], neds: []}}}}\ntasks: {t: {workflow: s}}",
+    "workflow: w\ntasks: {t: {argv: [a], resources: {memory: 8}}}",
+    "workflow: w\ntasks: {t: {argv: [a], resources: {cpus: 0}}}",
+    "workflow: w\ntasks: {t: {argv: [a], resources: {mem: 8GiB}}}",
     "workflow: w\ntasks: {t: {stage: [{from: a}]}}",
-    "workflow: w\ntasks: {t: {env: {manager: conda}}}",
+    "workflow: w\ntasks: {t: {environment: {manager: conda}}}",
     "workflow: w\ntasks: {t: {call: {args: {}}}}",
-    "workflow: w\ntasks: {'-': {job: {argv: [a]}}}",
-    "workflow: w\nparams: {p: {type: int}}\ntasks: {t: {job: {argv: [a]}}}",
+    "workflow: w\ntasks: {'-': {argv: [a]}}",
+    "workflow: w\nparams: {p: {type: int}}\ntasks: {t: {argv: [a]}}",
 ]
 
 
@@ -178,12 +179,13 @@ def test_every_property_has_a_description():
         for model, form in forms
         for name, field in form.get("properties", {}).items()
     }
-    assert {"SubWorkflow.tasks", "RetryPolicy.delay", "JobSpec.shell"} <= described.keys()
+    assert {"SubWorkflow.tasks", "RetryPolicy.delay", "TaskFieldsSpec.shell"} <= described.keys()
     assert [name for name, description in described.items() if not description] == []
 
 
-def test_schema_omits_the_fields_that_only_a_dispatch_has():
-    assert SCHEMA["$defs"]["JobSpec"]["properties"].keys().isdisjoint({"setup", "code", "secrets"})
+def test_schema_omits_the_fields_that_users_do_not_write():
+    assert SCHEMA["$defs"]["TaskFieldsSpec"]["properties"].keys().isdisjoint({"setup", "code", "secrets"})
+    assert SCHEMA["properties"].keys().isdisjoint({"directory_inode", "source_paths"})
 
 
 def test_default_durations_are_written_as_in_a_workflow():

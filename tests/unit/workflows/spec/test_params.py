@@ -22,7 +22,7 @@ from warrener.workflows.spec.params import (
 )
 
 RUN = RunAttributes("0123456789abcdef", "ana")
-ECHO_TASKS = {"t": {"job": {"argv": ["echo"]}}}
+ECHO_TASKS = {"t": {"argv": ["echo"]}}
 
 
 def parse(spec, tasks=None):
@@ -119,11 +119,11 @@ def test_invalid_constraints_are_rejected(spec, description):
 
 def test_ambiguous_number_in_choices_is_rejected():
     with pytest.raises(InvalidWorkflowError, match=r"1\.10 would become 1\.1; put it in quotes"):
-        load_workflow("workflow: w\nparams: {v: {choices: [1.10, 1.11]}}\ntasks: {t: {job: {argv: [a]}}}\n")
+        load_workflow("workflow: w\nparams: {v: {choices: [1.10, 1.11]}}\ntasks: {t: {argv: [a]}}\n")
 
 
 def test_secret_parameter_is_allowed_only_as_whole_job_env_value():
-    right = {"t": {"job": {"argv": ["a"], "env": {"KEY": "{{ params.x }}"}}}}
+    right = {"t": {"argv": ["a"], "env": {"KEY": "{{ params.x }}"}}}
     (task,) = parse({"type": "secret"}, right).plan({"x": "secret://token"}, run=RUN).tasks
     assert task.spec["secrets"] == {"KEY": "secret://token"}
     for wrong in (
@@ -132,7 +132,7 @@ def test_secret_parameter_is_allowed_only_as_whole_job_env_value():
     ):
         assert (
             "params.x is a secret, which can be used only as a whole value in the env of a job"
-            in get_definition_error({"type": "secret"}, {"t": {"job": wrong}})
+            in get_definition_error({"type": "secret"}, {"t": wrong})
         )
 
 

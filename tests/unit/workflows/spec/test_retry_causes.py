@@ -1,4 +1,4 @@
-"""Tests for the failure causes that a `retry` policy may not list."""
+"""Tests for the failure causes that a `retries` policy may not list."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 
 WORKFLOW = {
     "workflow": "w",
-    "defaults": {"retry": {"on": ["rejected"]}},
-    "tasks": {"a": {"job": {"argv": ["true"]}, "retry": {"count": 1, "on": ["exit", "lost"]}}},
+    "defaults": {"retries": {"on": ["rejected"]}},
+    "tasks": {"a": {"argv": ["true"], "retries": {"count": 1, "on": ["exit", "lost"]}}},
 }
 
 
@@ -18,19 +18,21 @@ def test_unsupported_retry_cause_is_rejected_with_location_and_reason():
     with pytest.raises(InvalidWorkflowError) as caught:
         WorkflowDefinition.parse(WORKFLOW)
     template, lost = caught.value.problems
-    assert template.startswith("defaults.retry.on[0]: 'rejected' is never retried")
+    assert template.startswith("defaults.retries.on[0]: 'rejected' is never retried")
     assert lost.startswith(
-        "tasks.a.retry.on[1]: 'lost' is retried automatically and does not count against `retry`; remove it"
+        "tasks.a.retries.on[1]: 'lost' is retried automatically and does not count against `retries`; remove it"
     )
 
 
 def test_not_on_accepts_only_same_causes_as_on():
     retry = {"not_on": ["lost"]}
-    with pytest.raises(InvalidWorkflowError, match=r"retry\.not_on\[0\]: 'lost' is retried automatically"):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}, "retry": retry}}})
+    with pytest.raises(InvalidWorkflowError, match=r"retries\.not_on\[0\]: 'lost' is retried automatically"):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"argv": ["true"], "retries": retry}}})
 
 
-@pytest.mark.parametrize("wrong", [{"retry": {"on": "lost"}}, {"retry": []}, {"retry": {"on": [["lost"]]}}, None, []])
+@pytest.mark.parametrize(
+    "wrong", [{"retries": {"on": "lost"}}, {"retries": []}, {"retries": {"on": [["lost"]]}}, None, []]
+)
 def test_malformed_retry_raises_validation_error(wrong):
     with pytest.raises(InvalidWorkflowError):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": wrong}})

@@ -84,15 +84,15 @@ def test_likely_mistake_gives_warning(schedule: Any, description: str) -> None:
 
 def test_date_format_without_directives_is_rejected() -> None:
     def make_echo_workflow(text: str) -> str:
-        return dump_json({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
+        return dump_json({"workflow": "w", "tasks": {"a": {"argv": ["echo", text]}}})
 
     constant = make_echo_workflow("in {{ '2026-01-01' | date('YYYY') | lower }}")
-    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would always return"):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.argv\[1\]: date\('YYYY'\) would always return"):
         WorkflowDefinition.parse_json(constant)
     assert WorkflowDefinition.parse_json(make_echo_workflow("x | date('Y')")).name
 
 
 def test_date_format_without_directives_is_rejected_in_bare_expression() -> None:
-    task = {"job": {"argv": ["true"]}, "when": "'2026-01-01' | date('YYYY') == '2026'"}
+    task = {"argv": ["true"], "when": "'2026-01-01' | date('YYYY') == '2026'"}
     with pytest.raises(InvalidWorkflowError, match=r"tasks.a.when: date\('YYYY'\) would always return"):
         WorkflowDefinition.parse_json(dump_json({"workflow": "w", "tasks": {"a": task}}))

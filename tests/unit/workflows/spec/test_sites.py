@@ -12,13 +12,13 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.spec.workflow import parse_workflow_spec
 
 STAGE = {"stage": [{"from": "x", "to": "file:/y"}]}
-JOB = {"job": {"argv": ["x"]}}
+JOB = {"argv": ["x"]}
 
 
 def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
     tasks = {
         "a": JOB | {"limits": "l"}, "b": JOB | {"site": "west"}, "c": STAGE | {"site": "east"},
-        "d": {"job": {"argv": ["x"], "target": "hpc"}}, "e": {"call": {"function": "app.f"}},
+        "d": {"argv": ["x"], "target": "hpc"}, "e": {"call": {"function": "app.f"}},
     }  # fmt: skip
     written = parse_workflow_spec({"workflow": "w", "tasks": tasks}, [])
     assert written is not None
@@ -33,12 +33,10 @@ def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
 
 @pytest.mark.parametrize(("top", "tasks", "description"), [
     ({"site": "east"}, {"a": STAGE | {"site": "west"}}, "staging must run at site east"),
-    ({}, {"a": {"call": {"function": "app.f"}, "site": "west"}}, "allowed only for env, stage and job"),
+    ({}, {"a": {"call": {"function": "app.f"}, "site": "west"}}, "allowed only for jobs, stage"),
     ({}, {"a": JOB | {"site": "l@job"}}, "expected the name of a site"),
     ({"site": ["a"]}, {"a": JOB}, "expected the name of a site"),
     ({"defaults": {"site": "east"}}, {"a": JOB}, "at the top"),
-    ({}, {"a": JOB | {"target": "hpc"}}, "belongs in the job"),
-    ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs in the task"),
 ])  # fmt: skip
 def test_invalid_site_assignment_is_rejected(top: dict[str, Any], tasks: dict[str, Any], description: str) -> None:
     problems: list[ValidationProblem] = []

@@ -99,7 +99,7 @@ def test_what_cannot_work_is_rejected_at_the_job(tmp_path: Path, job: dict[str, 
 
 
 @pytest.mark.parametrize(
-    "task", ["env: {zzz: 1}", "env: {pined: 1}", "{shell: a, fingerprnt: 1}", "job: {shell: a, producd: 1}"]
+    "task", ["environment: {zzz: 1}", "environment: {pined: 1}", "{shell: a, fingerprnt: 1}", "{shell: a, producd: 1}"]
 )
 def test_unknown_field_hint_names_no_internal_field(task: str) -> None:
     with pytest.raises(InvalidWorkflowError, match="unknown field") as rejected:

@@ -11,7 +11,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 
 CODE = {"digest": "0" * 64}
-TASKS = {"a": {"job": {"argv": ["true"]}}}
+TASKS = {"a": {"argv": ["true"]}}
 BASE = {"workflow": "w", "params": {"n": {"type": "integer"}}, "values": {"prod": {"n": 2}}, "tasks": TASKS}
 
 
@@ -37,7 +37,7 @@ def test_sub_workflows_inherit_code_package_even_if_parsed_alone() -> None:
         ({"values": {"prod": {"m": 1}}}, "no such parameter"),
         ({"code": {"digest": "../x"}}, "code.digest"),
         ({"workflows": {"b": {"tasks": TASKS, "code": CODE}}}, "only in the top-level workflow"),
-        ({"tasks": {"a": {"job": {"argv": ["x"], "code": "0" * 64}}}}, "--dir"),
+        ({"tasks": {"a": {"argv": ["x"], "code": "0" * 64}}}, "--dir"),
         ({"notify": {"on": ["begun"]}}, "notify.on"),
         ({"notify": {"on": ["ended"], "to": "eve"}}, "notify.to"),
     ],

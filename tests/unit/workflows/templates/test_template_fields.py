@@ -34,9 +34,9 @@ JOB = {
     "before": {"argv": ["a"]},
     "after": {"shell": "a", "timeout": "1m"},
     "checkpoint": {"signal": "INT", "stop_grace_period": "1m"},
-    "resources": {"memory": "1GiB", "time": "1h"},
+    "resources": {"memory": "1GiB"},
     "target": "hpc",
-    "options": {"partition": "a"},
+    "target_options": {"partition": "a"},
 }
 AWAITS = [
     {"workflow": "up", "runs": "TODAY", "zone": "UTC", "skipped": "ok", "timeout": "1h"},
@@ -44,15 +44,16 @@ AWAITS = [
     {"file": "/a", "done": "a", "site": "a"}, {"http": "https://example.org"},
 ]  # fmt: skip
 TASKS: dict[str, Any] = {
-    "build": {"env": {"pip": {"packages": ["a"], "python": "3.11"}}},
+    "build": {"environment": {"pip": {"packages": ["a"], "python": "3.11"}}},
     "fetch": {"stage": [{"from": "file:/a", "to": "a", "sha256": "0" * 64}], "site": "a"},
-    "job": {"job": JOB, "cache": {"key": "a", "scope": "task"}, "on_site_lost": "fail"},
+    "job": {**JOB, "cache": {"key": "a", "scope": "task"}, "on_site_lost": "fail"},
     "application": {
-        "job": {"application": "a", "args": ["a"]},
+        "application": "a",
+        "args": ["a"],
         "together": {"with": "job", "by": "host"},
         "needs": ["job"],
     },
-    "function": {"job": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"]}},
+    "function": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"]},
     "timed": call(
         timeout="1h",
         lease="1m",
@@ -69,8 +70,8 @@ TASKS: dict[str, Any] = {
         when="params.p == 'a'",
         args={"a": ["a"], "p": "{{ params.p }}"},
         generated_by="build",
-        retry={"count": 1, "delay": "1s", "change": {"error": {"p": "a"}}},
-        **{"class": "batch"},
+        retries={"count": 1, "delay": "1s", "change": {"error": {"p": "a"}}},
+        task_class="batch",
     ),
     "data": call(
         awaits=AWAITS,
@@ -87,12 +88,12 @@ TASKS: dict[str, Any] = {
     "loop": call(repeat={"until": "output == 'a'", "max": 2}),
     "ask": {"approve": {"timeout": "1h", "default": "reject", "fields": {"a": {"default": "a"}}}},
     "inner": {"workflow": "sub", "params": {"q": "a"}},
-    "tidy": {"job": {"shell": "a"}, "cleanup": {"of": "loop"}},
+    "tidy": {"shell": "a", "cleanup": {"of": "loop"}},
     "lost": call(on_lost="fail"),
-    "last": {"job": {"argv": ["a"]}, "abort_on": {"exit": 1, "as": "failed"}},
+    "last": {"argv": ["a"], "abort_on": {"exit": 1, "as": "failed"}},
 }
 TOP: dict[str, Any] = {
-    "version": "a", "site": "a", "class": "batch", "on_failure": "stop", "awaits": [{"file": "/a"}],
+    "version": "a", "site": "a", "task_class": "batch", "on_failure": "stop", "awaits": [{"file": "/a"}],
     "params": {"p": {"type": "string", "default": "a"}, "short": "a"}, "values": {"test": {"p": "a"}},
     "values_for": "test", "code": {"digest": "0" * 64, "source": "a"}, "notify": {"on": ["failed"], "to": "owner"},
     "concurrency": {"key": "a", "when_full": "queue"}, "datasets": {"e": {"max_age": "1d"}},
@@ -122,7 +123,7 @@ def with_a_template(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def test_sample_workflow_covers_every_text_field() -> None:
-    used = {*EVERYTHING, *(field for task in TASKS.values() for field in (*task, *task.get("job", ())))}
+    used = {*EVERYTHING, *(field for task in TASKS.values() for field in task)}
     fields = {
         field.alias or name
         for model in (WorkflowFieldsSpec, TaskFieldsSpec, JobSpec)
@@ -159,15 +160,11 @@ def test_template_is_compiled_or_rejected_in_every_field() -> None:
 
 def test_unrendered_template_is_reported_but_other_tools_braces_are_allowed() -> None:
     def parse(text: str, **more: Any) -> None:
-        WorkflowDefinition.parse(
-            {"workflow": "w", "tasks": {"a": {"job": {"argv": ["a"], "files": {"f": text}}, **more}}}
-        )
+        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"argv": ["a"], "files": {"f": text}, **more}}})
 
     parse("docker ps --format '{{.Names}}'; {{ item }} {{ .params.x }} f'{{{x}}}' {{ run }}")
     parse("{{ params.x }}", generates_tasks=True)
-    with pytest.raises(
-        InvalidWorkflowError, match=r"tasks.a.job.files.f: templates are not rendered here, so \{\{ item"
-    ):
+    with pytest.raises(InvalidWorkflowError, match=r"tasks.a.files.f: templates are not rendered here, so \{\{ item"):
         parse("{{ item }}", for_each=[1])
 
 

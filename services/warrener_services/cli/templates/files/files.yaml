@@ -16,7 +16,7 @@ tasks:
   count:
     needs: [bring]
     for_each: {lines: files.txt, key: item | basename}
-    retry: 2
+    retries: 2
     shell: wc -w < texts/{{ item | basename }} > "$WARRENER_OUTPUT"
 
   table:                        # depends on `count`, because it uses that output

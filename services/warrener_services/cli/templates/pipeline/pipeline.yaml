@@ -12,7 +12,7 @@ params:
 
 defaults:
   timeout: 5m
-  retry: {count: 2, delay: 5s}
+  retries: {count: 2, delay: 5s}
 
 tasks:
   table:

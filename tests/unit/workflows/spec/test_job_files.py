@@ -1,4 +1,4 @@
-"""The short form of a job, files by name, and the templates that refer to a job's files."""
+"""The fields of a job, files by name, and the templates that refer to a job's files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from warrener import WorkflowBuilder
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -34,24 +33,20 @@ def resolve(spec: dict[str, Any], output: Any = None) -> dict[str, Any]:
     return resolve_spec(spec, {"up": {"state": "succeeded", "output": output}}, eval_budget=TemplateCostBudget())
 
 
-def test_both_forms_give_the_same_job() -> None:
+def test_templates_refer_to_the_files_and_resources_of_the_job() -> None:
     job = {
         "shell": "cat {{ inputs.reads }} > {{ outputs }}",
         "env": {"A": "{{ params.x }}", "KEY": "secret://key"},
         "inputs": {"index": ["a", "b"], "reads": "{{ params.x }}.fq"},
         "outputs": "out",
-        "resources": {"cpus": 2, "time": "1h"},
+        "resources": {"cpus": 2},
         "after": {"argv": ["ls", "{{ inputs.index }}", "--out={{ outputs[0] }}", "{{ resources.cpus }}"]},
     }
-    short, long = (
-        plan({**job, "retry": 2, "cache": False}, x="v"),
-        plan({"job": job, "retry": 2, "cache": False}, x="v"),
-    )
-    assert (short.spec, short.policy) == (long.spec, long.policy)
-    assert (short.spec["inputs"], short.spec["outputs"]) == (["a", "b", "v.fq"], ["out"])
-    assert short.spec["argv"][-1] == "cat 'v.fq' > 'out'"
-    assert short.spec["after"]["argv"] == ["ls", "a", "b", "--out=out", "2"]
-    assert "file_layout" not in short.spec
+    task = plan({**job, "cache": False}, x="v")
+    assert (task.spec["inputs"], task.spec["outputs"]) == (["a", "b", "v.fq"], ["out"])
+    assert task.spec["argv"][-1] == "cat 'v.fq' > 'out'"
+    assert task.spec["after"]["argv"] == ["ls", "a", "b", "--out=out", "2"]
+    assert "file_layout" not in task.spec
 
 
 @pytest.mark.parametrize(
@@ -63,7 +58,9 @@ def test_both_forms_give_the_same_job() -> None:
         ('shell: ls\n    outputs: "a\\nb"', "5: tasks.t.outputs: 'a\\nb' contains a newline"),
         ("shell: ls\n    ouputs: [a]", "5: tasks.t.ouputs: unknown field 'ouputs'; did you mean 'outputs'?"),
         ("shel: ls", "did you mean 'shell'?"),
-        ("job: {shell: ls}\n    outputs: [a]", "5: tasks.t.outputs: 'outputs' belongs in the job"),
+        ("job: {shell: ls}", "4: tasks.t.job: unknown field 'job'; write shell or argv"),
+        ("env: {pip: [six]}", "write environment"),
+        ("stage: [{source: 'file:/a', to: a}]", "4: tasks.t.stage[0].source: unknown field"),
         ("shell: ls\n    call: {function: a.b}", "this one has shell and call"),
         ("shell: ls\n    after: [t]", "5: tasks.t.after: after is a command"),
         ("shell: ls\n    files: {a: '{{ run.id }}'}", "5: tasks.t.files.a: templates are not rendered here"),
@@ -76,7 +73,7 @@ def test_both_forms_give_the_same_job() -> None:
         ("shell: ls\n    inputs: a\n    outputs: '{{ inputs }}'", "6: tasks.t.outputs: unknown name 'inputs'"),
         ("shell: ls\n    before: {shell: 'eval {{ run.id }}'}", "5: tasks.t.before.shell: {{ run.id }} would be run"),
         ("shell: ls {{ params.key }}", "4: tasks.t.shell: params.key is a secret"),
-        ("env: {pip: ['{{ params.key }}']}", "4: tasks.t.env.pip[0]: params.key is a secret"),
+        ("environment: {pip: ['{{ params.key }}']}", "4: tasks.t.environment.pip[0]: params.key is a secret"),
         ("inputs: '*.a'\n    argv: [ls, '{{ inputs }}']", "5: tasks.t.argv[1]: the input '*.a' is a pattern"),
         ("inputs: '*.a'\n    shell: ls --in={{ inputs }}", "the input '*.a' is a pattern"),
         ("inputs: '*.a'\n    shell: ls {{ inputs | length }}", "the input '*.a' is a pattern"),
@@ -91,12 +88,7 @@ def test_error_points_to_what_was_written(fields: str, expected: str) -> None:
     assert any(expected in problem for problem in caught.value.problems), caught.value.problems
 
 
-def test_builder_accepts_every_field_of_the_short_form() -> None:
-    fields = {name: name for name in build_json_schema()["$defs"]["JobSpec"]["properties"]}
-    assert WorkflowBuilder("w").task("t", **fields).to_dict() == fields
-
-
-def test_numbers_keep_their_spelling_in_the_short_form() -> None:
+def test_numbers_keep_their_spelling() -> None:
     definition = load_workflow("workflow: w\ntasks:\n  t: {argv: [a, 1.10], env: {V: 2.50}}")
     assert definition.task_templates[0].spec == {"argv": ["a", "1.10"], "env": {"V": "2.50"}}
 
@@ -163,12 +155,15 @@ def test_path_filters_apply_to_lists_and_patterns() -> None:
 @pytest.mark.parametrize(
     ("task", "fields", "expected"),
     [
-        ({"argv": ["a"], "env": {"A": "1"}}, {"shell": "b", "retry": 1}, {"shell": "b", "env": {"A": "1"}, "retry": 1}),
-        ({"job": {"argv": ["a"]}}, {"env": {"A": "1"}}, {"job": {"argv": ["a"], "env": {"A": "1"}}}),
-        ({"shell": "a", "outputs": "o", "retry": 1}, {"job": {"argv": ["b"]}}, {"job": {"argv": ["b"]}, "retry": 1}),
+        (
+            {"argv": ["a"], "env": {"A": "1"}},
+            {"shell": "b", "retries": 1},
+            {"shell": "b", "env": {"A": "1"}, "retries": 1},
+        ),
+        ({"argv": ["a"]}, {"env": {"A": "1"}}, {"argv": ["a"], "env": {"A": "1"}}),
     ],
 )
-def test_fields_can_be_updated_in_either_form(task: Any, fields: Any, expected: Any) -> None:
+def test_fields_can_be_updated(task: Any, fields: Any, expected: Any) -> None:
     assert update_task_fields({"tasks": {"t": task}}, "t", fields) == {"tasks": {"t": expected}}
 
 
@@ -176,13 +171,13 @@ def test_fields_can_be_updated_in_either_form(task: Any, fields: Any, expected: 
     ("task", "is_valid"),
     [
         ({"shell": "ls", "env": {"A": "1"}, "inputs": {"a": "x", "b": ["y"]}, "outputs": "z"}, True),
-        ({"env": {"pip": ["numpy"]}}, True),
+        ({"environment": {"pip": ["numpy"]}}, True),
         ({"env": {"A": "1"}}, False),
         ({"shell": "ls", "argv": ["ls"]}, False),
         ({"shell": "ls", "call": {"function": "a.b"}}, False),
-        ({"job": {"shell": "ls"}, "inputs": ["a"]}, False),
+        ({"job": {"shell": "ls"}}, False),
         ({"shell": "ls", "inputs": {"a": {"b": "c"}}}, False),
     ],
 )
-def test_json_schema_describes_the_short_form(task: Any, is_valid: bool) -> None:
+def test_json_schema_describes_jobs(task: Any, is_valid: bool) -> None:
     assert Draft202012Validator(build_json_schema()).is_valid({"workflow": "w", "tasks": {"t": task}}) is is_valid

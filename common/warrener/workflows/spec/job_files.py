@@ -1,8 +1,4 @@
-"""The different ways to write a job, and their conversion to the one form that the rest of Warrener uses.
-
-In the long form, a task has its job fields under `job`. In the short form, it has a command such as `shell`, and the
-other job fields are next to it. Stored definitions keep the form that the author chose, so code that reads a raw task
-must use `get_job_section`.
+"""The files that a job declares.
 
 `inputs` and `outputs` are each a path, a list, or a mapping by name. A parsed job has flat lists of paths. Its field
 `file_layout` records how they were written, for templates and for error messages.
@@ -17,13 +13,9 @@ from typing import Any, Final
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem
-from warrener.workflows.spec.base import UNSUPPORTED_FIELDS
-from warrener.workflows.spec.task_kinds import COMMAND_FIELDS, JobSpec
+from warrener.workflows.spec.task_kinds import is_job
 
-JOB_FIELDS: Final = frozenset({*JobSpec.model_fields, *UNSUPPORTED_FIELDS["job"]})
-"""The fields of a task in the short form that belong to its job."""
 FILE_FIELDS: Final = ("inputs", "outputs")
 FILE_LAYOUT_FIELD: Final = "file_layout"
 """The field of a parsed job that holds `inputs` and `outputs` as written, with each path replaced by its index.
@@ -32,42 +24,13 @@ A list needs no entry.
 """
 
 
-def is_short_form(raw_task: Json) -> bool:
-    """Return whether a task, as written, has its job fields directly on it."""
-    return isinstance(raw_task, Mapping) and "job" not in raw_task and any(name in raw_task for name in COMMAND_FIELDS)
-
-
-def get_job_section(raw_task: Json) -> dict[str, Any] | None:
-    """Return the job fields of a task in either form.
-
-    Args:
-        raw_task: The task as written. It need not be valid.
-
-    Returns:
-        A new mapping with the job fields as written, or None if the task is not a job. Use `list_paths` to read its
-        `inputs` and `outputs`.
-    """
-    if is_short_form(raw_task):
-        return {name: value for name, value in raw_task.items() if name in JOB_FIELDS}
-    section = raw_task.get("job") if isinstance(raw_task, Mapping) else None
-    return dict(section) if isinstance(section, Mapping) else None
-
-
 def may_work_in_run_dir(definition: Mapping[str, Any]) -> bool:
     """Return whether a valid workflow has a job that declares no files, or can generate one."""
     tasks = definition["tasks"].values()
-    jobs = filter(None, map(get_job_section, tasks))
+    jobs = filter(is_job, tasks)
     return any(task.get("generates_tasks") for task in tasks) or not all(
         any(map(job.get, (*FILE_FIELDS, "function"))) for job in jobs
     )
-
-
-def to_long_form(raw_task: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a copy of a task with its job fields under `job`. Tasks in any other form are copied unchanged."""
-    if not is_short_form(raw_task):
-        return dict(raw_task)
-    task_fields = {name: value for name, value in raw_task.items() if name not in JOB_FIELDS}
-    return {**task_fields, TaskKind.JOB.value: get_job_section(raw_task)}
 
 
 def list_paths(files: Json) -> list[Json]:
@@ -79,7 +42,7 @@ def list_paths(files: Json) -> list[Json]:
 
 
 def flatten_files(job: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a valid job section with `inputs` and `outputs` as flat lists, and with its `file_layout`."""
+    """Return a valid job with `inputs` and `outputs` as flat lists, and with its `file_layout`."""
     written = {field: job[field] for field in FILE_FIELDS if isinstance(job.get(field), (str, Mapping))}
     if not written:
         return dict(job)
@@ -91,7 +54,7 @@ def flatten_files(job: Mapping[str, Json]) -> dict[str, Json]:
 
 
 def resolve_temporary(job: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> dict[str, Json]:
-    """Return a valid job section whose `temporary`, if it has any, is a list of entries of its `outputs`."""
+    """Return a valid job whose `temporary`, if it has any, is a list of entries of its `outputs`."""
     value, outputs = job.get("temporary"), job.get("outputs")
     rest = {name: field for name, field in job.items() if name != "temporary"}
     if not value:
@@ -128,7 +91,7 @@ def _build_layout(files: Json) -> Json:
 
 
 def list_file_locations(job: Mapping[str, Json], field: str) -> list[JsonPath]:
-    """Return where each entry of a parsed job's `inputs` or `outputs` was written, relative to the job section."""
+    """Return where each entry of a parsed job's `inputs` or `outputs` was written, relative to the task."""
     layout = job.get(FILE_LAYOUT_FIELD, {}).get(field)
     written: dict[int, JsonPath] = {0: (field,)} if layout == 0 else {}
     for name, group in layout.items() if isinstance(layout, Mapping) else ():
