@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 import httpx
 
+from tests.reference.properties import ViolationError
 from tests.support.event_loop import InlineExecutorLoop
 from tests.support.scheduler_harness import SchedulerHarness, run_sync
 from warrener.api.links import API_PREFIX
@@ -81,6 +82,7 @@ class Cluster(SchedulerHarness):
     def __init__(self, seed: int, after_tick: Callable[[], None]) -> None:
         super().__init__(seed=seed, shards=2)
         self._after_tick = after_tick
+        self._transitions: list[str] = []
         clock = SimpleNamespace(now=lambda: self.now)
         self._gateway = GatewayContext(self.store, None, clock, Random(seed), "gateway", shards=self.config.shards)
         self._event_processor = EventProcessor(self.store, clock.now, self.config.shards, self.config.rng)
@@ -123,7 +125,19 @@ class Cluster(SchedulerHarness):
         return response
 
     def settle(self, *messages: MessageBody) -> None:
-        """Deliver messages, and run the scheduler and the event processor until both are idle."""
+        """Deliver messages, and run the scheduler and the event processor until both are idle.
+
+        Raises:
+            ViolationError: If they have left work that only the periodic poll would find.
+        """
+        self._run_until_idle(*messages)
+        if self._transitions:
+            self._transitions = []
+            self._run_until_idle(SchedulerWakeupMessage(shards=[*self.epochs], event_processor=True))
+            if self._transitions:
+                raise ViolationError("latency/poll", f"these waited for the periodic poll: {self._transitions}")
+
+    def _run_until_idle(self, *messages: MessageBody) -> None:
         for _ in range(_MAX_TICKS_AT_ONE_TIME):
             self.deliver(*messages)
             messages = ()
@@ -157,4 +171,9 @@ class Cluster(SchedulerHarness):
     ) -> tuple[PostCommitActions, ChangeSet]:
         effects, changes = super()._tick(tx, deliveries, sent)
         self._event_processor_has_work |= effects.has_inbox_items
+        self._transitions += [
+            f"{change.row.name}: {change.old_state} to {change.row.state}"
+            for change in changes.tasks.updated
+            if change.old_state != change.row.state
+        ]
         return effects, changes

@@ -68,10 +68,10 @@ from warrener_services.scheduler.handlers.chunked_writes import RunReopenPlannin
 from warrener_services.scheduler.handlers.claims import handle_claims, process_pending_claims
 from warrener_services.scheduler.handlers.database_polling import (
     age_priorities,
-    is_poll_due,
     poll_database,
     refill_windows,
     retry_quarantined_rows,
+    take_poll_request,
 )
 from warrener_services.scheduler.handlers.event_processor_bridge import handle_wakeups, notify_event_processor
 from warrener_services.scheduler.handlers.heartbeats import handle_heartbeat, handle_members, request_worker_attributes
@@ -249,7 +249,7 @@ def _prepare(tick: Tick, *, poll: bool) -> None:
     state.events.refresh(tick.tx, state.attempts, tick.now)
     if state.events.subscriptions:
         tick.outbox.subscription_events = []
-    if poll and is_poll_due(tick):
+    if poll and take_poll_request(tick):
         age_priorities(tick)
         retry_quarantined_rows(tick)
     refill_windows(tick)
@@ -356,7 +356,7 @@ def _handle_message(tick: Tick, body: MessageBody) -> None:
         case CancelRunsMessage():
             run_commands.handle_cancel_runs(tick, body)
         case SchedulerWakeupMessage() if not tick.state.epochs.keys().isdisjoint(body.shards):
-            tick.state.next_poll_at = tick.now
+            tick.should_poll = True  # The sender has already committed its changes.
             if body.event_processor:
                 tick.state.events.has_wakeups = tick.state.events.is_signalled = True
         case SchedulerWakeupMessage():

@@ -572,6 +572,12 @@ class TaskQueries(BaseQueries):
             query = query.where(tasks.c.owner.not_in(exclude.owners), tasks.c.workflow.not_in(exclude.workflows))
         return self._select(query, {"now": now, "limit": limit})
 
+    def find_next_timer(self, shards: Collection[int], after: datetime, until: datetime) -> datetime | None:
+        """Return the earliest `due_at` in a period, among the tasks that are not at a worker."""
+        query = _build_select_next_timer(to_shard_tuple(shards))
+        due_at: datetime | None = self._connection.execute(query, {"after": after, "until": until, "limit": 1}).scalar()
+        return due_at
+
     def correct_clock_skew(self, shards: Collection[int], skew: timedelta, now: datetime) -> int:
         """Move back the task timers that were set by a scheduler whose clock was ahead, and return how many changed.
 
@@ -717,6 +723,15 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
         .order_by(tasks.c.due_at)
         .limit(LIMIT_PARAMETER)
     )
+
+
+@lru_cache
+def _build_select_next_timer(shards: tuple[int, ...]) -> Select[Any]:
+    due_at = tasks.c.due_at
+    is_in_period = due_at > bindparam("after", type_=due_at.type), due_at < bindparam("until", type_=due_at.type)
+    has_no_worker = text("state IN ('waiting', 'deferred', 'ready')")
+    query = select(due_at).where(*is_in_period, has_no_worker, build_shard_condition(tasks.c.shard, shards))
+    return query.order_by(due_at).limit(LIMIT_PARAMETER)
 
 
 def parse_condition(on: str | None, cases: str | None) -> EdgeCondition | None:

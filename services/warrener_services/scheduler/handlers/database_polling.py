@@ -1,6 +1,10 @@
-"""Polls the database once a second for new runs, run commands and due tasks, and refills the ready queues.
+"""Polls the database for new runs, run commands and due tasks, and refills the ready queues.
 
-The same poll also runs the periodic checks, such as the detection of silent workers.
+No healthy run waits for the periodic poll, which exists for lost wakeups, expired leases and periodic checks. Two rules
+ensure that:
+
+* A poll cannot see the changes of its own tick, so it satisfies only the requests of earlier ticks.
+* The state remembers only the earliest request, so each poll reads the time of the next timer from the database.
 """
 
 from __future__ import annotations
@@ -28,6 +32,8 @@ T = TypeVar("T")
 
 POLL_INTERVAL = timedelta(seconds=1)
 """How often the scheduler polls the database when nothing wakes it earlier."""
+_TIMER_RESOLUTION = timedelta(milliseconds=50)
+"""Timers that follow each other more closely share a poll."""
 MAX_AGED_PER_POLL = 2_000
 """The maximum number of tasks whose priority is aged in one poll.
 
@@ -45,18 +51,19 @@ _DUE_BATCH_SIZE = 100
 """The maximum number of due tasks per tick. Otherwise 10,000 leases that fall due together would delay submissions."""
 
 
-def is_poll_due(tick: Tick) -> bool:
-    """Return whether it is time to poll the database."""
+def take_poll_request(tick: Tick) -> bool:
+    """Make this tick poll if a poll is due, and return whether it is. Call this before the tick requests any poll."""
     state = tick.state
-    return bool(state.epochs) and state.next_poll_at is not None and tick.now >= state.next_poll_at
+    if state.epochs and state.next_poll_at is not None and tick.now >= state.next_poll_at:
+        tick.should_poll, state.next_poll_at = True, tick.now + POLL_INTERVAL
+    return tick.should_poll
 
 
 def poll_database(tick: Tick) -> None:
     """Process new runs, run commands and due tasks if a poll is due."""
     state = tick.state
-    if not is_poll_due(tick):
+    if not tick.should_poll:
         return
-    state.next_poll_at = tick.now + POLL_INTERVAL
     if state.has_new_dead_letters:
         tick.tx.diagnostics.trim_dead_letters(MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES)
         state.has_new_dead_letters = False
@@ -89,6 +96,8 @@ def poll_database(tick: Tick) -> None:
     due_limit = _DUE_BATCH_SIZE + len(state.quarantine)
     due = tick.tx.tasks.list_due(state.epochs, tick.now, due_limit)
     _handle_due(tick, due, due_limit)
+    if (timer := tick.tx.tasks.find_next_timer(state.epochs, tick.now, tick.now + POLL_INTERVAL)) is not None:
+        state.schedule_poll(max(timer, tick.now + _TIMER_RESOLUTION))
     recall_overbooked(tick)
     poll_lost_sites(tick)
     is_page_full = limit in (len(accepted), len(pending)) or len(due) == due_limit

@@ -114,6 +114,8 @@ class Tick:
         self.state, self.config, self.tx, self.now = state, config, tx, now
         self.changes = ChangeSet()
         """The changes to write to the database. They are complete only in the result of `finalize`."""
+        self.should_poll = False
+        """Whether this tick polls the database. `SchedulerState.schedule_poll` requests that of a later tick."""
         self.activity = TickActivity(now)
         self.outbox = TickOutbox(config, now, state.fleet.get_heartbeat_seq)
         self.tasks = TickTasks(state, tx)
