@@ -13,7 +13,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.waiting import wait_until_sync
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.system import ProcessStatus
 from warrener.environments.store import BuiltEnvironment, get_or_build
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
 from warrener_plugins.testing.environment_builders import open_local_host
@@ -199,16 +201,8 @@ async def test_cancelled_build_leaves_no_processes_or_files(venvs: Venvs, tmp_pa
 
 
 def is_gone(pid: int) -> bool:
-    try:
-        descriptor = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return True
-    try:
-        import select
-
-        return bool(select.select([descriptor], [], [], 5)[0])
-    finally:
-        os.close(descriptor)
+    wait_until_sync(lambda: not ProcessStatus(pid).is_running)
+    return True
 
 
 WORKER = """

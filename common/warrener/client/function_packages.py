@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Any
 
 from warrener.client.changed_globals import JobCode
+from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.code_package import CodePackage, build_package_from_files, list_source_files
@@ -288,12 +289,9 @@ def _iter_edited_constants(tree: ast.Module, namespace: Mapping[str, Any]) -> It
 
 
 def _get_process_start_s() -> float:
-    """Return a Unix time shortly before this process started, or 0 if that is unknown."""
-    with suppress(OSError, AttributeError):
-        ticks = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19])
-        age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
-        return time.time() - age_s - _CLOCK_SKEW_S
-    return 0.0
+    """Return a Unix time shortly before this process started."""
+    age_s = system.get_uptime_s() - system.ProcessStatus(os.getpid()).started_s
+    return time.time() - age_s - _CLOCK_SKEW_S
 
 
 def _iter_code(code: types.CodeType) -> Iterator[types.CodeType]:

@@ -45,6 +45,7 @@ from typing import Any, BinaryIO, NamedTuple, NoReturn
 from warrener.client import state_directory as states
 from warrener.client.state_directory import ControlConnection, ServerMode, ServerRecord
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
+from warrener.core import system
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
@@ -95,7 +96,7 @@ def preload_server(configuration: Configuration, state: Path) -> Iterator[None]:
         yield
         return
     environment = os.environ | configuration.variables
-    channel, other_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    channel, other_end = (socket.socket(fileno=end) for end in system.create_message_sockets())
     with channel:
         with other_end:
             process = subprocess.Popen(  # noqa: S603 - this is our own module

@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from warrener.config.config_file import CONFIG_FILE, list_search_directories
+from warrener.core import system
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError
 
 STATE_DIR_NAME = ".warrener"
@@ -354,7 +355,7 @@ def connect_to_control_socket(record: ServerRecord) -> ControlConnection:
     connection = ControlConnection(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
     connection.socket.connect(str(Path(record.socket_dir, CONTROL_SOCKET)))
     connection.socket.settimeout(_REPLY_TIMEOUT_S)
-    _, uid, _ = struct.unpack("iII", connection.socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    uid = system.get_peer_user(connection.socket)
     if os.geteuid() not in (0, uid) or Path(record.socket_dir).lstat().st_uid != uid:
         raise PermissionError(errno.EACCES, "the socket belongs to another user")
     return connection

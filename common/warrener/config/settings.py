@@ -26,6 +26,7 @@ from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, O
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
+from warrener.core import system
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
@@ -53,7 +54,7 @@ class WorkerSettings(CommonSettings):
     Two running workers may share a name only if their jobs run on another host or in a batch system. One of them is
     then active, and the other is a standby.
     """
-    slots: int = Field(default_factory=lambda: max(2, os.cpu_count() or 2), ge=1, le=100_000)
+    slots: int = Field(default_factory=lambda: max(2, system.count_cpus()), ge=1, le=100_000)
     """The number of slots, which determines how many tasks the worker runs concurrently.
 
     More slots use the host better when tasks spend their time waiting, but too many make the host swap.

@@ -13,6 +13,7 @@ from typing import Protocol
 
 import structlog
 
+from warrener.core import system
 from warrener.core.backoff import Backoff
 from warrener.core.errors import StoreUnavailableError
 
@@ -50,7 +51,7 @@ class SystemClock:
         return self._wall_start + timedelta(seconds=time.monotonic() - self._monotonic_start)
 
     def uptime_s(self) -> float:
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
+        return system.get_uptime_s()
 
 
 class DatabaseSyncedClock:

@@ -23,6 +23,7 @@ from tempfile import TemporaryDirectory
 
 from sqlalchemy import URL, Connection, func, select, text
 
+from warrener.core import system
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 from warrener.db import migrations
 from warrener.db.store import open_store, parse_database_url
@@ -195,13 +196,7 @@ def _find_processes_using(path: Path) -> Iterator[int]:
     if not path.exists():
         return
     file_stat = path.stat()
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            for handle in (process / "fd").iterdir():
-                with suppress(OSError):
-                    found = handle.stat()
-                    if (found.st_dev, found.st_ino) == (file_stat.st_dev, file_stat.st_ino):
-                        yield int(process.name)
+    yield from (pid for pid in system.list_pids() if system.has_file_open(pid, file_stat))
 
 
 # PostgreSQL

@@ -28,12 +28,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from warrener.core.ids import RunId
+from warrener.core.system import sync_filesystem
 from warrener.fs.safe_io import (
     close_on_fork,
     open_directory,
     open_for_append,
     read_regular_file,
-    sync_filesystem,
     try_lock,
     write_atomically,
 )

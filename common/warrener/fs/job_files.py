@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import fnmatch
 import hashlib
 import os
@@ -21,8 +20,10 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Literal, NamedTuple
 
+from warrener.core import system
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
+from warrener.core.system import try_reflink
 from warrener.fs.remote_links import get_file_identity, parse_remote_link
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_directory_fd, open_regular_file
 
@@ -37,8 +38,6 @@ _READ_CHUNK_BYTES = 1024 * 1024
 _MAX_DISPLAYED_LENGTH = 200
 _MIN_STABLE_AGE_S = 2.0
 """A file modified more recently than this may change again with the same timestamp, so its digest is not cached."""
-_COPY_RANGE_UNSUPPORTED_ERRNOS = frozenset({errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
-_FICLONE = 0x40049409
 _MAX_CACHED_DIGESTS = 100_000
 
 StatSignature = tuple[int, int, int, int, int]
@@ -321,12 +320,11 @@ def set_mode(directory: Path, file: JobFile) -> None:
     if file.kind == "link":
         return
     with open_parent(directory, file.name) as parent_fd:
-        found = os.open(_get_basename(file.name), os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent_fd)
+        found = os.open(_get_basename(file.name), system.O_SEARCH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent_fd)
     try:
         if stat.S_ISLNK(os.fstat(found).st_mode):
             raise OSError(errno.ELOOP, "it is a link", file.name)
-        # An O_PATH descriptor is used because the owner may not have read permission yet.
-        Path(f"/proc/self/fd/{found}").chmod(file.mode)
+        system.chmod_open_file(found, file.mode)  # The owner may not have read permission yet.
     finally:
         os.close(found)
 
@@ -484,15 +482,6 @@ def _is_internal_link(link: JobFile, files: Mapping[str, JobFile]) -> bool:
     return target in files and os.path.relpath(target, link_dir) == link.link.removeprefix("./").removesuffix("/")
 
 
-def try_reflink(source: int, target: int) -> bool:
-    """Make an open file share the blocks of another until either is modified, and return whether that is supported."""
-    try:
-        fcntl.ioctl(target, _FICLONE, source)
-    except OSError:
-        return False
-    return True
-
-
 def clone_file(source: int, destination: Path, name: str) -> bool:
     """Create `name` in a directory as a reflink of an open file. Return false and create nothing if that fails."""
     target = _create_file(destination, name)
@@ -551,12 +540,7 @@ def _iter_data_ranges(file: int, size: int) -> Iterator[tuple[int, int]]:
 
 def _copy_range(source: int, target: int, offset: int, end: int) -> None:
     while offset < end:
-        try:
-            copied_bytes = os.copy_file_range(source, target, end - offset, offset, offset)
-        except OSError as error:
-            if error.errno not in _COPY_RANGE_UNSUPPORTED_ERRNOS:
-                raise
-            copied_bytes = os.pwrite(target, os.pread(source, min(end - offset, _READ_CHUNK_BYTES), offset), offset)
+        copied_bytes = os.pwrite(target, os.pread(source, min(end - offset, _READ_CHUNK_BYTES), offset), offset)
         if not copied_bytes:
             return  # The file has shrunk. The caller detects the change and raises an error.
         offset += copied_bytes

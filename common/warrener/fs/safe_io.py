@@ -12,7 +12,6 @@ worker would wait forever.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import fcntl
 import os
@@ -23,6 +22,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from io import BufferedReader
 from pathlib import Path
 from typing import IO, BinaryIO
+
+from warrener.core import system
 
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
@@ -43,16 +44,6 @@ def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> It
         yield descriptor
     finally:
         os.close(descriptor)
-
-
-def sync_filesystem(dir_fd: int) -> None:
-    """Flush the whole file system that contains a directory, instead of syncing many files one by one.
-
-    Raises:
-        OSError: If syncfs(2) fails.
-    """
-    if ctypes.CDLL(None, use_errno=True).syncfs(dir_fd) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def get_filesystem_time_s(directory: Path | int) -> float:
@@ -89,7 +80,7 @@ def open_resolved_file(path: Path) -> BufferedReader:
     with ExitStack() as stack:
         dir_fd = None
         for part in path.parent.parts:
-            dir_fd = os.open(part, _DIRECTORY_FLAGS | os.O_PATH, dir_fd=dir_fd)
+            dir_fd = os.open(part, _DIRECTORY_FLAGS | system.O_SEARCH, dir_fd=dir_fd)
             stack.callback(os.close, dir_fd)
         return open_regular_file(path.name, dir_fd=dir_fd)
 

@@ -19,13 +19,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from warrener.core import system
 from warrener.fs.safe_io import open_directory
 
 TRASH_PREFIX: Final = ".trash-"
 """The name prefix of entries that have been moved to the trash."""
 _MAX_DEPTH: Final = 100
 """The maximum depth that is measured. A job could nest directories deeply enough to exhaust file descriptors."""
-_PATH_HANDLE_FLAGS: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_PATH_HANDLE_FLAGS: Final = system.O_SEARCH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _OWNER_RWX: Final = 0o700
 
 FileCallback = Callable[[], None]
@@ -170,26 +171,12 @@ def _open_for_removal(parent_fd: int, name: str) -> Iterator[int]:
     """
     handle = os.open(name, _PATH_HANDLE_FLAGS, dir_fd=parent_fd)
     try:
-        if _get_mount_id(handle) != _get_mount_id(parent_fd):
+        if system.get_mount_id(handle) != system.get_mount_id(parent_fd):
             raise OSError(f"{name} is a mount point")
         if os.fstat(handle).st_mode & _OWNER_RWX != _OWNER_RWX:
             with suppress(OSError):  # Another user owns the directory. Its current permissions may be sufficient.
-                # goes through the descriptor, so no symlink is followed
-                os.chmod(f"/proc/self/fd/{handle}", _OWNER_RWX)  # noqa: PTH101
+                system.chmod_open_file(handle, _OWNER_RWX)
         with open_directory(".", parent_fd=handle) as dir_fd:
             yield dir_fd
     finally:
         os.close(handle)
-
-
-def _get_mount_id(descriptor: int) -> str:
-    """Return the mount ID of a descriptor. Unlike the device number, it also reveals bind mounts.
-
-    Raises:
-        OSError: If the system does not report mount IDs.
-    """
-    lines = Path(f"/proc/self/fdinfo/{descriptor}").read_text(encoding="utf-8").splitlines()
-    for line in lines:
-        if line.startswith("mnt_id:"):
-            return line
-    raise OSError("the system does not report which directories are mount points")

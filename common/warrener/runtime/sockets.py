@@ -10,7 +10,6 @@ import ipaddress
 import os
 import socket
 import stat
-import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -153,43 +152,3 @@ def open_tcp_socket(
 def is_loopback(address: str) -> bool:
     """Return whether an IP address is reachable only from this host."""
     return ipaddress.ip_address(address).is_loopback
-
-
-# These constants and structures are described in sock_diag(7).
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, _TCP_LISTEN = 4, 20, 1, 10
-_ANY = 0xFFFF_FFFF
-_NETLINK_HEADER = struct.Struct("=IHHII")
-_DIAG_RESPONSE = struct.Struct("=xB62xII")
-"""The state, the user and the inode in `struct inet_diag_msg`."""
-
-
-def find_local_peer_user(client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """Return the ID of the user who owns the client's end of a TCP connection within this host.
-
-    Args:
-        client: The IP address and port of the client.
-        server: The IP address and port that the client has connected to.
-
-    Returns:
-        The user's ID, or `None` if the client is on another host or has closed its socket, or if the kernel does not
-        provide this information.
-    """
-    try:
-        source, destination = ipaddress.ip_address(client[0]), ipaddress.ip_address(server[0])
-        family = socket.AF_INET if isinstance(source, ipaddress.IPv4Address) else socket.AF_INET6
-        request = (
-            struct.pack("=BBxxI", family, socket.IPPROTO_TCP, _ANY)
-            + struct.pack("!HH16s16s", client[1], server[1], source.packed, destination.packed)
-            + struct.pack("=III", 0, _ANY, _ANY)
-        )
-        header = _NETLINK_HEADER.pack(_NETLINK_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0)
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
-            kernel.send(header + request)
-            response = kernel.recv(4096, socket.MSG_DONTWAIT)  # The kernel has already answered during `send`.
-        if _NETLINK_HEADER.unpack_from(response)[1] != _SOCK_DIAG_BY_FAMILY:
-            return None
-        state, user, inode = _DIAG_RESPONSE.unpack_from(response, _NETLINK_HEADER.size)
-    except (OSError, ValueError, struct.error):
-        return None
-    # The kernel reports a closed socket as root's, and falls back to a listening socket that has the client's port.
-    return int(user) if inode and state != _TCP_LISTEN else None

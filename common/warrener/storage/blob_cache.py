@@ -17,6 +17,7 @@ from io import BufferedReader
 from pathlib import Path, PurePosixPath
 from weakref import WeakValueDictionary
 
+from warrener.core import system
 from warrener.fs.job_files import copy_file, open_parent
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.threads import run_in_steps, run_in_thread
@@ -107,7 +108,7 @@ def _place(source: int, file: StoredFile, directory: Path, name: str, *, may_lin
             os.unlink(base, dir_fd=parent_fd)
         if may_link:
             with suppress(OSError):  # The entry has been evicted, or the file system has no hard links.
-                os.link(f"/proc/self/fd/{source}", base, dst_dir_fd=parent_fd)
+                system.link_open_file(source, base, parent_fd)
                 return
         yield from copy_file(source, directory, name)
         os.utime(base, ns=(file.mtime_ns, file.mtime_ns), dir_fd=parent_fd, follow_symlinks=False)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import hashlib
 import json
 import os
@@ -26,8 +25,10 @@ from typing import Any
 
 import structlog
 
+from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
+from warrener.core.system import sync_filesystem
 from warrener.fs.job_files import collect_files, open_parent
 from warrener.fs.safe_io import (
     create_new_file,
@@ -35,7 +36,6 @@ from warrener.fs.safe_io import (
     open_directory,
     open_regular_file,
     read_regular_file,
-    sync_filesystem,
     write_atomically,
 )
 from warrener.fs.source_copies import install_source_copies
@@ -45,8 +45,6 @@ from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobResou
 from warrener.targets.processes import (
     NO_PROCESS,
     ProcessIdentity,
-    get_boot_id,
-    has_working_dir,
     is_alive,
     kill_leftovers,
     send_signal,
@@ -169,8 +167,7 @@ def create_attempt_dir(
         directory: The attempt directory.
         job: The job to run.
         metadata: The metadata to store with the job.
-        cgroup_dirs: The cgroups that enforce the job's resource limits. Without them, limits apply to each process
-            separately.
+        cgroup_dirs: The cgroups that enforce the job's resource limits. Without them, the runner limits its memory.
         stop_poll_interval_s: How often the runner checks for a stop request. `None` means that it is sent a signal
             instead.
         event_file: A file that the runner creates when the job has finished.
@@ -293,7 +290,7 @@ def encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
         container = job.container._asdict() | job.container.resources._asdict() | {"secret_names": [*job.secrets]}
         records.append(f"container={json.dumps(container)}")
     records += [f"cgroup={group}" for group in groups]
-    if job.resources.memory_bytes is not None and not job.has_auto_memory and not groups:
+    if job.resources.memory_bytes is not None:
         records.append(f"max_memory_bytes={job.resources.memory_bytes}")
     if job.resources.disk_bytes is not None:
         records.append(f"max_file_bytes={job.resources.disk_bytes}")
@@ -313,18 +310,11 @@ def encode_records(records: Sequence[str]) -> bytes:
 
 
 @contextlib.contextmanager
-def open_secrets_file(job: Job) -> Iterator[int]:
-    """Yield a descriptor of a sealed in-memory file with the job's secrets, or of `/dev/null` if it has none."""
-    if job.secrets:
-        file = os.memfd_create("secrets", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-    else:
-        file = os.open(os.devnull, os.O_RDONLY)
+def open_secrets_pipe(job: Job) -> Iterator[int]:
+    """Yield a descriptor from which `runner.read_secrets` reads the job's secrets."""
+    records = [f"{name}={value}" for name, value in job.secrets.items()]
+    file = system.open_input_pipe(encode_records([*records, ""]) if records else b"")
     try:
-        if job.secrets:
-            with os.fdopen(file, "wb", closefd=False) as writer:
-                writer.write(encode_records([f"{name}={value}" for name, value in job.secrets.items()]))
-            os.lseek(file, 0, os.SEEK_SET)
-            fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK)
         yield file
     finally:
         os.close(file)
@@ -356,7 +346,7 @@ def _read_lease(directory: Path) -> float:
     """Return when an attempt's lease expires on the boot-time clock, or 0 (expired) if its lease file is damaged."""
     try:
         until_s, boot_id = (_read_file(directory, "lease") or b"").decode().split()
-        return float(until_s) if boot_id == get_boot_id() else 0.0  # A reboot resets the boot-time clock.
+        return float(until_s) if boot_id == system.BOOT_ID else 0.0  # A reboot resets the boot-time clock.
     except ValueError:
         log.warning("cannot read an attempt's lease file, the next extension will rewrite it", directory=str(directory))
         return 0.0
@@ -368,7 +358,7 @@ def write_lease(directory: Path, until_s: float) -> None:
 
 
 def _encode_lease(until_s: float) -> bytes:
-    return f"{until_s:.3f} {get_boot_id()}\n".encode()
+    return f"{until_s:.3f} {system.BOOT_ID}\n".encode()
 
 
 def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
@@ -400,7 +390,7 @@ def pin_runner(directory: Path) -> ProcessIdentity | None:
     if record is None:
         return None
     send_signal(record, signal.SIGHUP)
-    return record if has_working_dir(record, directory) or not is_alive(record) else None
+    return record if system.has_working_dir(record.pid, directory) or not is_alive(record) else None
 
 
 def parse_runner_record(text: bytes) -> ProcessIdentity | None:
@@ -419,14 +409,16 @@ def _read_runner_record(directory: Path) -> ProcessIdentity | None:
     the runner has finished the attempt.
     """
     record = parse_runner_record(_read_file(directory, "runner") or b"")
-    return None if record is None or (is_alive(record) and not has_working_dir(record, directory)) else record
+    return (
+        None if record is None or (is_alive(record) and not system.has_working_dir(record.pid, directory)) else record
+    )
 
 
 def is_running(directory: Path) -> bool:
     """Return whether the attempt has a live runner. A runner on another host is recognized by its heartbeat."""
     record = _read_runner_record(directory)
     return record is not None and (
-        is_alive(record) or (record.boot_id != get_boot_id() and _has_recent_heartbeat(directory))
+        is_alive(record) or (record.boot_id != system.BOOT_ID and _has_recent_heartbeat(directory))
     )
 
 

@@ -173,8 +173,6 @@ class Job:
     """The image to run in. A target that cannot run containers must reject a job that has one."""
     resources: JobResources = DEFAULT_RESOURCES
     """The resources that the job may use. The target enforces the limits that it supports."""
-    has_auto_memory: bool = False
-    """Whether the memory is an estimate. A target then enforces it only if it can report `out_of_memory`."""
     options: Mapping[str, str] = field(default_factory=dict)
     """Batch system options, such as the partition. Other targets reject a job that sets any."""
     config: Mapping[str, Any] = field(default_factory=dict)
@@ -284,7 +282,7 @@ class JobFinished:
     parts: Sequence[JobStepResult] = ()
     """The results of all steps that ran, if the job has more than one step."""
     out_of_memory: bool = False
-    """Whether the kernel's counters show that the OOM killer killed one of the job's processes."""
+    """Whether one of the job's processes was killed for lack of memory, by the kernel or by the runner."""
     usage: JobResourceUsage | None = None
     job_id: str = ""
     """`job_id` and `node` are as in `JobActive`. A short job may finish before any poll has seen it active."""

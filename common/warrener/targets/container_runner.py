@@ -1,6 +1,6 @@
 """The runner of jobs in containers, with the command-line clients of Docker, Podman and Apptainer.
 
-Like `runner.py`, which imports it for such jobs only, this module imports nothing from warrener.
+Like `runner.py`, which imports it for such jobs only, this module runs without the warrener package.
 
 **The engine starts only a shell.** Each step of a job gets a container whose first process is `/bin/sh`, which reads
 its script from the runner through standard input. The job's command, variables and secrets are in that script. They
@@ -43,9 +43,11 @@ if TYPE_CHECKING:
     import resource
     from collections.abc import Iterator, Sequence
 if TYPE_CHECKING or __package__:
+    from warrener.core import system
     from warrener.targets import runner
 else:
     import runner
+    import system
 
 ENGINE_TIMEOUT_S = 30.0
 """How long a job waits for a daemon that may be restarting, and for the client to exit after the command."""
@@ -87,43 +89,41 @@ exec 3<&0
 class ContainerUsageMonitor(runner.ResourceUsageMonitor):
     """Measures the processes in a container instead of the engine's client."""
 
-    def __init__(self, groups: list[bytes]) -> None:
-        super().__init__(groups)
+    def __init__(self, spec: dict[str, list[bytes]]) -> None:
+        super().__init__(spec)
         self._own_groups = self._groups
         self._shell = 0
 
-    def attach(self, shell: int) -> bool:
-        """Start to measure the container of a shell, and return whether the engine has given it a memory cgroup."""
+    def attach(self, shell: int) -> None:
+        """Start to measure the container of a shell, through its cgroup if the engine or the worker has made one."""
         self._shell, self._started = shell, time.monotonic()
         self._next = self._started
-        group = runner.find_memory_cgroup(shell)
-        if not re.search(r"[0-9a-f]{64}", group) or group == runner.find_memory_cgroup(os.getpid()):
-            return False
-        self._groups = [group]
-        return True
+        group = system.find_memory_cgroup(shell)
+        if re.search(r"[0-9a-f]{64}", group) and group != system.find_memory_cgroup(os.getpid()):
+            self._groups = [group]
+        elif Path(group) not in map(Path, self._own_groups):
+            self._groups = []
 
     def detach(self) -> None:
         """Read the container's final counters, which disappear with its shell."""
         self.check_out_of_memory()
-        with suppress(OSError, LookupError):
-            ticks = runner.read_text(f"/proc/{self._shell}/stat").rpartition(")")[2].split()[11:15]
-            self._cpu_s += sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
-        self._read_bytes += read_process_counter(self._shell, "io", "read_bytes")
-        self._written_bytes += read_process_counter(self._shell, "io", "write_bytes")
+        self._cpu_s += system.ProcessStatus(self._shell).cpu_s
+        read_bytes, written_bytes = system.read_io_bytes(self._shell)
+        self._read_bytes += read_bytes
+        self._written_bytes += written_bytes
         self._shell, self._groups = 0, self._own_groups
 
     def add_process(self, used: resource.struct_rusage) -> None:
         """Ignore the client."""
 
-    def sample(self, now: float) -> None:
-        if self._shell and now >= self._next:
-            for pid in [self._shell, *runner.list_descendants(self._shell)]:
-                self._peak_bytes = max(self._peak_bytes, read_process_counter(pid, "status", "VmHWM") * 1024)
-            super().sample(now)
-            self._next = now + max(runner.MIN_SAMPLE_INTERVAL_S, (now - self._started) / 10)
+    def _list_processes(self) -> list[int]:
+        return [self._shell, *system.list_descendants(self._shell)]
 
-    def get_next_sample_delay_s(self, now: float) -> float:
-        return max(0.0, self._next - now) if self._shell else runner.MAX_POLL_S
+    def _measure_memory_bytes(self) -> int:
+        if not self._shell:
+            return 0
+        self._peak_bytes = max(self._peak_bytes, *map(system.read_peak_resident_bytes, self._list_processes()))
+        return super()._measure_memory_bytes()
 
     def _sum_counters(self, name: str, keys: tuple[bytes, ...]) -> int:
         try:
@@ -276,19 +276,19 @@ class Container:
         """Find the container's shell, and make the kernel kill it when this process dies."""
         self.is_ready = True
         self._send_to_cleanup(b"started\n")
-        for pid in filter(str.isdecimal, os.listdir("/proc")):  # noqa: PTH208
-            with suppress(OSError, IndexError):
-                is_shell = runner.read_bytes(f"/proc/{pid}/cmdline", 200) == f"/bin/sh\0-s\0{self.name}\0".encode()
-                if is_shell and read_process_counter(int(pid), "status", "Uid") == os.getuid():
-                    self.shell, self._shell_start_time = int(pid), runner.read_start_time(int(pid))
-                    self._kill_pipe = runner.open_kill_pipe()
+        argv = [b"/bin/sh", b"-s", self.name.encode()]
+        for pid in system.list_pids():
+            with suppress(OSError):
+                if system.read_arguments(pid) == argv and system.read_user(pid) == os.getuid():
+                    self.shell, self._shell_start_time = pid, system.ProcessStatus(pid).start_time
+                    self._kill_pipe = system.open_kill_pipe()
                     for end in self._kill_pipe:
                         fcntl.fcntl(end, fcntl.F_SETOWN, self.shell)
                     return
 
     def list_processes(self) -> list[int]:
         """List the job's processes, beginning with its command."""
-        return runner.list_descendants(self.shell) if self._is_alive() else []
+        return system.list_descendants(self.shell) if self._is_alive() else []
 
     def close_stdin(self) -> None:
         """End the script, which makes the shell exit."""
@@ -323,10 +323,7 @@ class Container:
             self._cleanup.stdin.write(line)
 
     def _is_alive(self) -> bool:
-        with suppress(OSError, IndexError):
-            fields = runner.read_text(f"/proc/{self.shell}/stat").rpartition(")")[2].split()
-            return fields[19] == self._shell_start_time and fields[0] not in "ZX"
-        return False
+        return system.is_running(self.shell, self._shell_start_time)
 
 
 class ContainerJobRunner(runner.JobRunner):
@@ -345,11 +342,9 @@ class ContainerJobRunner(runner.JobRunner):
             else:
                 host_records.append(record)
         super().__init__(spec, host_records, wakeup)
-        self._usage = ContainerUsageMonitor(spec.get("cgroup", []))
-        self._has_cgroups = "cgroup" in spec
-        # These limits apply to each process, and would break the client. The container's shell sets them instead.
-        self._limits = []
-        self._ulimits = {name: int(spec[name][0]) for name in runner.LIMITS if name in spec}
+        self._usage = ContainerUsageMonitor(spec)
+        # This limit would break the client. The container's shell sets it instead.
+        self._container_file_bytes, self._max_file_bytes = self._max_file_bytes, 0
         self._container: Container | None = None
         self._start_error: str | None = None
         self._start_delay_s = 0
@@ -369,13 +364,13 @@ class ContainerJobRunner(runner.JobRunner):
     def _create_process(self, out: int, err: int) -> None:
         self._start_error = None
         # The cleanup shell has to outlive the step. So do Podman's helpers, one of which all containers share.
-        set_subreaper(enabled=False)
+        system.set_subreaper(enabled=False)
         try:
             self._container = container = Container(self._engine, self._get_client_env())
         except OSError as error:
             self._error = f"cannot create the container's temporary directory: {error}; free space there, or set TMPDIR"
             return
-        set_subreaper(enabled=self._engine.is_apptainer)
+        system.set_subreaper(enabled=self._engine.is_apptainer)
         try:
             gpus = os.fsdecode(self._env.get(GPU_VARIABLES[0], b""))
             if self._is_batch_job and (allocated := self._env.get(b"SLURM_JOB_GPUS")):  # Options can request them too.
@@ -413,7 +408,7 @@ class ContainerJobRunner(runner.JobRunner):
         if self._engine.is_apptainer:
             self._env[f"{self._engine.program.upper()}_TMPDIR".encode()] = os.fsencode(self._container.temp_dir)
         else:  # The engine's helpers must not count as processes of the job.
-            self._marker, self._usage = 0, ContainerUsageMonitor([])
+            self._marker, self._usage = 0, ContainerUsageMonitor({})
         super()._exec_command(runner, out, err, error_write_fd)
 
     def _supervise(self) -> None:
@@ -469,8 +464,8 @@ class ContainerJobRunner(runner.JobRunner):
         if not container.is_ready:
             if self._stop_reason is None and self._status is None:
                 container.attach()
-                is_limited = not container.shell or self._usage.attach(container.shell)
-                container.unsent = self._build_script(container, has_engine_limit=is_limited)
+                self._usage.attach(container.shell)
+                container.unsent = self._build_script(container)
                 self._poll.register(container.stdin, select.POLLOUT)
                 if self._checkpoint_at is not None:  # The command needs time to install its handler.
                     self._checkpoint_at = time.monotonic() + (self._checkpoint_interval_s or 0)
@@ -487,7 +482,7 @@ class ContainerJobRunner(runner.JobRunner):
             container.close_stdin()
             self._end_at, self._kill_at = None, self._kill_at or time.monotonic() + ENGINE_TIMEOUT_S
 
-    def _build_script(self, container: Container, *, has_engine_limit: bool) -> bytes:
+    def _build_script(self, container: Container) -> bytes:
         """Return the script that runs the step. It is one compound command, so no part of a truncated script runs."""
         # Docker and Podman show a container only its own GPUs, with new numbers.
         prefixes: tuple[bytes, ...] = (
@@ -504,13 +499,8 @@ class ContainerJobRunner(runner.JobRunner):
             *(f"command export {shlex.quote(os.fsdecode(name + b'=' + value))}" for name, value in env.items()),
             f"command -v -- {shlex.quote(argv[0])} >/dev/null || {{ {container.format_report('missing')}; exit 127; }}",
         ]
-        memory = self._ulimits.get("max_memory_bytes")
-        if self._has_cgroups and not self._engine.is_apptainer:
-            memory = self._engine.container["memory_bytes"]
-        if memory and not has_engine_limit:
-            lines.append(f"ulimit -d {memory // 1024}")
-        if "max_file_bytes" in self._ulimits:
-            lines.append(f"ulimit -f {self._ulimits['max_file_bytes'] // 512}")
+        if self._container_file_bytes:
+            lines.append(f"ulimit -f {self._container_file_bytes // 512}")
         end = f") </dev/null; code=$?; echo $code 2>/dev/null >{EXIT_FILE}; {container.format_report('$code')}\n"
         return os.fsencode("\n".join(["(", *lines, f"exec {shlex.join(argv)}", end]))
 
@@ -529,8 +519,9 @@ class ContainerJobRunner(runner.JobRunner):
             runner.send_signal(pid, signal.SIGCONT)
 
     def _signal_command(self, number: int) -> None:
-        for pid in self._container.list_processes()[:1] if self._container else []:
-            runner.send_signal(pid, number)
+        for command in self._container.list_processes()[:1] if self._container else []:
+            for pid in runner.select_signal_receivers(command, number):
+                runner.send_signal(pid, number)
 
     def _close(self) -> None:
         container = self._container
@@ -634,19 +625,6 @@ def explain_start_error(program: str, output: str) -> str:
     return f"{program} cannot start the container; {remedy}:\n{output}"
 
 
-def read_process_counter(pid: int, file: str, name: str) -> int:
-    """Return a number from a process's file in `/proc`, or 0 if it cannot be read."""
-    with suppress(OSError):
-        if found := re.search(rf"(?m)^{name}:\s*(\d+)", runner.read_text(f"/proc/{pid}/{file}")):
-            return int(found[1])
-    return 0
-
-
 def quote_csv(field: str) -> str:
     """Quote a field of an option, so that a comma in a path cannot start another field."""
     return '"' + field.replace('"', '""') + '"'
-
-
-def set_subreaper(*, enabled: bool) -> None:
-    """Choose whether orphaned descendants become children of this process."""
-    runner.LIBC.prctl(runner.PR_SET_CHILD_SUBREAPER, int(enabled), 0, 0, 0)

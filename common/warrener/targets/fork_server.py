@@ -21,7 +21,6 @@ A runner takes another attempt only if the last one cannot affect it. It exits i
 from __future__ import annotations
 
 import _socket
-import ctypes
 import os
 import select
 import sys
@@ -31,18 +30,17 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     import signal
 
+    from warrener.core import system
     from warrener.targets import runner
 else:
     import _signal as signal
 
     sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - pathlib is avoided, as in the runner
     import runner
+    import system
 
 MAX_PATH_BYTES = 8192  # Longer than any valid path.
 LOG_OPEN_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
-PR_SET_NAME = 15
-ARGV_START, ARGV_END = map(int, runner.read_text("/proc/self/stat").rpartition(")")[2].split()[45:47])
-SYS_IOPRIO_GET = {"x86_64": 252, "aarch64": 31, "ppc64le": 274}.get(os.uname().machine)
 WORKER_FD = 3  # The descriptor of a runner's socket.
 IDLE_TIMEOUT_S = 10.0
 MAX_REUSABLE_SPEC_BYTES = 256 * 1024  # The kernel includes the runner's peak memory in that of every later command.
@@ -84,16 +82,16 @@ def become_runner(worker_fd: int) -> None:
 
 def run_attempts(worker: _socket.socket) -> None:
     """Run one attempt after another, for as long as this process can be reused."""
-    wakeup, settings = runner.set_up_process(), read_inherited_settings()
+    wakeup, settings = runner.set_up_process(), system.read_inherited_settings()
     while (request := receive(worker)) and (report := run_attempt(*request, wakeup)):
         os.chdir("/")  # This must precede the check for signals. See `attempt_dir.pin_runner`.
         runner.redirect_to_null(0)  # The command shared this open file, including its flags and locks.
         with suppress(BlockingIOError):
             os.read(wakeup, runner.CHUNK_BYTES)
-        if read_inherited_settings() != settings or runner.RECEIVED_SIGNALS - {signal.SIGCHLD}:
+        if system.read_inherited_settings() != settings or runner.RECEIVED_SIGNALS - {signal.SIGCHLD}:
             return
         runner.notify_worker(WORKER_FD, report)
-        set_process_title(b"runner (idle)")
+        system.set_process_title(b"runner (idle)")
         readable = select.select([WORKER_FD, wakeup], [], [], IDLE_TIMEOUT_S)[0]
         # If a signal and a request arrive before this process is scheduled, `select` reports only the request.
         if readable != [WORKER_FD] or runner.RECEIVED_SIGNALS - {signal.SIGCHLD}:
@@ -104,7 +102,7 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
     """Run an attempt unless another runner has claimed it. Return its exit report, or `None` to end this process."""
     try:
         os.chdir(directory)
-        set_process_title(b"runner " + directory)
+        system.set_process_title(b"runner " + directory)
         secrets = runner.read_secrets(secrets_fd)
         os.close(secrets_fd)
         if not (record := runner.claim_attempt()):
@@ -122,25 +120,6 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
     return None if job.has_processes or secrets or has_grown else report
 
 
-def read_inherited_settings() -> list[object]:
-    """Return the settings of this process that another process can change, and that a command would inherit."""
-    files = ("limits", "cgroup", "oom_score_adj", "autogroup", "coredump_filter", "timerslack_ns")
-    return [
-        *(runner.read_bytes(f"/proc/self/{name}", runner.SMALL_BYTES) for name in files),
-        os.getpriority(os.PRIO_PROCESS, 0),
-        os.sched_getaffinity(0),
-        os.sched_getscheduler(0),
-        SYS_IOPRIO_GET and runner.LIBC.syscall(SYS_IOPRIO_GET, 1, 0),
-    ]
-
-
-def set_process_title(title: bytes) -> None:
-    """Replace the process name and the command line that `ps` shows."""
-    runner.LIBC.prctl(PR_SET_NAME, title.partition(b" ")[0], 0, 0, 0)
-    ctypes.memset(ARGV_START, 0, ARGV_END - ARGV_START)
-    ctypes.memmove(ARGV_START, title, min(len(title), ARGV_END - ARGV_START - 1))
-
-
 def reap(*_: object) -> None:
     """Reap the runners that have exited, so that they do not remain as zombies."""
     try:
@@ -152,6 +131,6 @@ def reap(*_: object) -> None:
 
 if __name__ == "__main__":
     os.chdir("/")
-    set_process_title(b"fork-server " + os.fsencode(sys.argv[1]))
+    system.set_process_title(b"fork-server " + os.fsencode(sys.argv[1]))
     signal.signal(signal.SIGCHLD, reap)
     serve(_socket.socket(fileno=0))

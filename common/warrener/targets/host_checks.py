@@ -18,6 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from warrener.core import system
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.sizes import format_size
 
@@ -63,7 +64,7 @@ async def run_command(
 ) -> HostCommandResult:
     """Run a command on this host. It is killed if the timeout expires or the caller is cancelled."""
     # asyncio's subprocesses hang forever if their loop shuts down while they are starting.
-    stdin_fd = _create_memory_file(stdin)
+    stdin_fd = system.open_input_pipe(os.fsencode(stdin))
     try:
         process = subprocess.Popen(  # noqa: ASYNC220, S603 - asyncio makes the same call
             argv, stdin=stdin_fd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=env, start_new_session=True
@@ -118,21 +119,12 @@ async def _read_pipes(*fds: int) -> list[str]:
 
 
 async def _wait_for_exit(process: subprocess.Popen[bytes]) -> int:
-    """Poll a process that is about to exit. The kernels of older clusters have no `pidfd_open`."""
+    """Poll a process that is about to exit."""
     pause_s = 0.001
     while (code := process.poll()) is None:
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, 0.1)
     return code
-
-
-def _create_memory_file(text: str) -> int:
-    """Return a descriptor of an in-memory file that contains a text. Unlike a pipe, it can safely be left unread."""
-    file = os.memfd_create("stdin", os.MFD_CLOEXEC)
-    with os.fdopen(os.dup(file), "wb") as writer:
-        writer.write(os.fsencode(text))
-    os.lseek(file, 0, os.SEEK_SET)
-    return file
 
 
 class HostDiagnostics(NamedTuple):
@@ -162,7 +154,7 @@ def inspect_host(root: Path) -> HostDiagnostics:
         free_files=disk.f_favail if disk.f_files else None,
         has_links=_supports_hard_links(directory),
         is_private=any(not ancestor.stat().st_mode & 0o011 for ancestor in (directory, *directory.parents)),
-        cpus=len(os.sched_getaffinity(0)),
+        cpus=system.count_cpus(),
     )
 
 

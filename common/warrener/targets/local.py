@@ -34,6 +34,7 @@ from typing import Literal
 
 import structlog
 
+from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import is_disk_full
@@ -87,7 +88,7 @@ class RunnerPool:
                 socket.send_fds(connection, *message)
                 return connection
             connection.close()
-        connection, runner_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        connection, runner_end = (socket.socket(fileno=end) for end in system.create_message_sockets())
         with runner_end:
             try:
                 connection.setblocking(False)
@@ -138,7 +139,7 @@ class RunnerPool:
 
     def _spawn_server(self) -> socket.socket:
         self._reap()
-        parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        parent_socket, child_socket = (socket.socket(fileno=end) for end in system.create_message_sockets())
         weakref.finalize(self, parent_socket.close)
         with child_socket:
             parent_socket.setblocking(False)
@@ -151,7 +152,7 @@ class RunnerPool:
                     (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),
                     (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
                 ],
-                setsid=True,
+                setpgroup=0,  # This keeps the terminal's signals away. Each runner starts its own session.
                 setsigmask=[],
                 setsigdef=[signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGCHLD],
             )
@@ -210,7 +211,7 @@ class LocalTarget:
 
     Args:
         attempts: The parent of the attempt directories.
-        cgroups: Enforces resource limits for whole jobs. Without it, the limits apply to each process separately.
+        cgroups: Enforces resource limits for whole jobs. Without it, the runner limits their memory.
         lease_dir: The failover directory of the worker, if the jobs are run for a worker on another host.
     """
 
@@ -390,7 +391,7 @@ class LocalTarget:
         """Give an attempt to a runner, and wait until it or a competing runner has taken the job."""
         reply = b""
         for reuse in (True, False, False):  # An idle runner or the fork server may exit while handling the request.
-            with disk.open_secrets_file(job) as secrets:
+            with disk.open_secrets_pipe(job) as secrets:
                 connection = self._runner_pool.submit(directory, secrets, reuse=reuse)
             with contextlib.ExitStack() as cleanup:
                 cleanup.enter_context(connection)

@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import resource
-import select
 import signal
 import time
-from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
 from functools import cache
-from pathlib import Path
 from typing import NamedTuple
 
-from warrener.targets.runner import RLIMIT_LOCKS
+from warrener.core import system
+
+_MIN_POLL_S, _MAX_POLL_S = 0.002, 0.5
 
 
 class ProcessIdentity(NamedTuple):
@@ -32,55 +30,28 @@ NO_PROCESS = ProcessIdentity(0, "", "")
 
 @cache
 def get_current_process() -> ProcessIdentity:
-    """Return the identity of this process. Raises `OSError` if `/proc` cannot be read."""
-    return ProcessIdentity(os.getpid(), _read_start_time(os.getpid()), get_boot_id())
+    """Return the identity of this process."""
+    return ProcessIdentity(os.getpid(), system.ProcessStatus(os.getpid()).start_time, system.BOOT_ID)
 
 
 async def wait_for_exit(process: ProcessIdentity) -> None:
     """Wait until a process has exited. It does not have to be a child of this process."""
-    with open_pidfd(process) as pidfd:
-        if pidfd is not None:
-            await wait_readable(pidfd)
-
-
-@contextlib.contextmanager
-def open_pidfd(process: ProcessIdentity) -> Iterator[int | None]:
-    """Yield a pidfd for exactly this process, or `None` if it no longer exists.
-
-    Raises:
-        OSError: If no file descriptor is available.
-    """
-    if process.pid == 0 or process.boot_id != get_boot_id():
-        yield None
-        return
-    try:
-        pidfd = os.pidfd_open(process.pid)
-    except ProcessLookupError:
-        yield None
-        return
-    try:
-        # Open first and verify afterwards. If the PID has been reused, the start time differs.
-        yield pidfd if _read_start_time(process.pid) == process.start_time else None
-    finally:
-        os.close(pidfd)
+    pause_s = _MIN_POLL_S
+    while is_alive(process):
+        await asyncio.sleep(pause_s)
+        pause_s = min(1.5 * pause_s, _MAX_POLL_S)
 
 
 def send_signal(process: ProcessIdentity, number: signal.Signals) -> None:
     """Send a signal to exactly this process, if it still exists."""
-    with open_pidfd(process) as descriptor:
-        if descriptor is not None:
-            with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(descriptor, number)
+    if is_alive(process):  # The kernel assigns PIDs in a cycle, so it does not reuse this one a moment later.
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process.pid, number)
 
 
 def is_alive(process: ProcessIdentity) -> bool:
     """Return whether exactly this process is still running. A zombie counts as exited."""
-    with open_pidfd(process) as descriptor:
-        if descriptor is None:
-            return False
-        poller = select.poll()
-        poller.register(descriptor, select.POLLIN)
-        return not poller.poll(0)
+    return process.boot_id == system.BOOT_ID and system.is_running(process.pid, process.start_time)
 
 
 async def wait_readable(descriptor: int) -> None:
@@ -99,25 +70,17 @@ def _set_ready(ready: asyncio.Future[None]) -> None:
         ready.set_result(None)
 
 
-def has_working_dir(process: ProcessIdentity, directory: Path) -> bool:
-    """Return whether a directory is the working directory of a process."""
-    try:
-        return os.path.samestat(Path(f"/proc/{process.pid}/cwd").stat(), directory.stat())
-    except OSError:
-        return False
-
-
-def kill_leftovers(runner: ProcessIdentity, env_markers: AbstractSet[bytes], rlimit_marker: int) -> None:
+def kill_leftovers(runner: ProcessIdentity, env_markers: AbstractSet[bytes], marker: int) -> None:
     """Kill the processes that a dead runner left behind, and wait up to 30 s for them to exit. This function blocks.
 
     Args:
         runner: The dead runner. All processes in its session are killed.
         env_markers: Environment entries of the form `NAME=value`. Processes that have one of them are killed.
-        rlimit_marker: Processes with this soft RLIMIT_LOCKS value are killed.
+        marker: Processes with this number from `system.set_process_marker` are killed.
     """
     deadline_s = time.monotonic() + 30
     while time.monotonic() < deadline_s:
-        remaining = [pid for pid in _list_pids() if _is_leftover(pid, runner, env_markers, rlimit_marker)]
+        remaining = [pid for pid in system.list_pids() if _is_leftover(pid, runner, env_markers, marker)]
         if not remaining:
             return
         for pid in remaining:
@@ -126,41 +89,18 @@ def kill_leftovers(runner: ProcessIdentity, env_markers: AbstractSet[bytes], rli
         time.sleep(0.01)
 
 
-def _is_leftover(pid: int, runner: ProcessIdentity, env_markers: AbstractSet[bytes], rlimit_marker: int) -> bool:
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-        if fields[0] in b"ZX":
-            return False
-        if resource.prlimit(pid, RLIMIT_LOCKS)[0] == rlimit_marker or _is_in_session(int(fields[3]), runner):
-            return True
-        return not env_markers.isdisjoint(Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"))
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+def _is_leftover(pid: int, runner: ProcessIdentity, env_markers: AbstractSet[bytes], marker: int) -> bool:
+    status = system.ProcessStatus(pid)
+    if pid == os.getpid() or not status.is_running:
         return False
+    return (
+        system.has_process_marker(pid, marker)
+        or _is_in_session(status.session, runner)
+        or not env_markers.isdisjoint(system.read_environment(pid))
+    )
 
 
 def _is_in_session(session: int, runner: ProcessIdentity) -> bool:
     # While a session has members, the kernel does not reuse its leader's PID.
-    return runner.pid > 0 and session == runner.pid and _read_start_time(session) in ("", runner.start_time)
-
-
-def _list_pids() -> list[int]:
-    names = (entry.name for entry in Path("/proc").iterdir())
-    return [int(name) for name in names if name.isdecimal() and int(name) != os.getpid()]
-
-
-def _read_start_time(pid: int) -> str:
-    """Return a process's start time in the format that runners record, or an empty string if it does not exist.
-
-    Raises:
-        OSError: If `/proc` cannot be read for another reason.
-    """
-    try:
-        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19].decode()
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
-        return ""
-
-
-@cache
-def get_boot_id() -> str:
-    """Return the kernel's boot ID, which changes with every reboot. Raises `OSError` if it cannot be read."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    is_same_number = runner.boot_id == system.BOOT_ID and session == runner.pid
+    return is_same_number and system.ProcessStatus(session).start_time in ("", runner.start_time)

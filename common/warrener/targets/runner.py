@@ -4,7 +4,7 @@
 
 On compute nodes it is started as shown above. On the worker's host it is forked by `fork_server.py`, which lets it run
 one attempt after another. It outlives its worker and there is one for every running job, so it must stay small: it
-imports nothing from warrener, and as little as possible from the standard library.
+imports only `core/system.py` from warrener, and as little as possible from the standard library.
 
 **Files.** The worker and the runner communicate through files in the attempt directory, each of which is replaced by an
 atomic rename. The command runs as the same user and could tamper with them, so they are opened without following
@@ -19,7 +19,7 @@ symlinks, without blocking, and only if they are regular files.
     log.N       the start and the end of the command's output (see `JobOutputRecorder`)
     exit.json   the exit report; once it exists, none of the command's processes is left
 
-Secrets arrive on standard input as `NAME=value` records, and are never written to disk.
+Secrets arrive through a pipe as `NAME=value` records followed by an empty one, and are never written to disk.
 
 **Power failures.** A job without a lease must never run twice, so its claim is synced before the command starts, and
 its exit report is synced too. A job with a lease is retried if it is lost, so its files are synced only to save the
@@ -27,16 +27,15 @@ result of a long run. The job's result file is always synced before the exit rep
 
 **Cleanup.** The runner is a child subreaper. Every process that the command starts remains its descendant, however
 often it forks or creates sessions, so nothing is left once the runner has no children. If the runner itself is killed,
-the kernel kills the command and its process group (see `open_kill_pipe`), and whoever is waiting for the attempt kills
-the remaining processes. They are recognized by a marker that they inherit even with a new session and an empty
-environment: a number in the soft RLIMIT_LOCKS, a limit that Linux does not enforce.
+the kernel kills the command and its process group (see `system.open_kill_pipe`), and whoever is waiting for the attempt
+kills the remaining processes. They are recognized by an inherited marker (see `system.set_process_marker`).
 
 **Steps.** A job may have a `before` command and an `after` command in addition to the main one. The runner executes
 these steps in order, and a stop request or an expired lease ends all of them. When a step ends, all of its processes
 are killed.
 
-**Resources.** Limits are enforced by cgroups, if the worker has created them, and by per-process resource limits. The
-runner stays outside the cgroups so that it survives to report what happened to the command.
+**Resources.** Limits are enforced by cgroups, if the worker has created them. The runner stays outside the cgroups so
+that it survives to report what happened. Without cgroups, it kills a job whose resident memory exceeds the limit.
 
 **Containers.** A subclass in `container_runner.py` runs the jobs that have an image.
 
@@ -54,7 +53,6 @@ does not count the time during which the machine is suspended, whereas the lease
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import os
 import resource
@@ -67,6 +65,11 @@ if TYPE_CHECKING:
     import signal
 else:
     import _signal as signal  # `signal` creates enums for all signal numbers, which takes a third of the startup time.
+if TYPE_CHECKING or __package__:
+    from warrener.core import system
+else:
+    sys.path += [os.path.dirname(__file__), os.path.join(os.path.dirname(__file__), "../core")]
+    import system
 
 # pathlib and contextlib would take longer to import than all the rest.
 # ruff: noqa: PTH104, PTH106, PTH108, PTH113, PTH114, PTH118, PTH120, PTH208, SIM105
@@ -84,8 +87,9 @@ LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
 PREEMPTION_QUERY_TIMEOUT_S = 30.0
-IN_OPEN = 0x20
 MIN_SAMPLE_INTERVAL_S = 0.05
+MEMORY_CHECK_INTERVAL_S = 0.5
+MAX_SAMPLING_LOAD = 0.02  # The share of a core that measuring a job's memory may take.
 # The interval is long to spare the file server. It is shortened if the orphan timeout is short.
 WORKER_CHECK_INTERVAL_S = 300.0
 KILL_TIMEOUT_S = 30.0  # A process may be stuck in the kernel, so the wait for it must be limited.
@@ -97,9 +101,7 @@ SMALL_BYTES = 64 * 1024
 END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent the exit report.
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
-PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
-RLIMIT_LOCKS = 10  # The `resource` module does not define this constant.
-LIMITS = {"max_memory_bytes": resource.RLIMIT_DATA, "max_file_bytes": resource.RLIMIT_FSIZE}
+SHELLS = ("sh", "ash", "bash", "dash", "ksh", "zsh")
 ERRNO_MESSAGES = {
     2: "there is no such file",
     7: "its arguments and environment are too long",
@@ -192,13 +194,16 @@ class JobOutputRecorder:
 class ResourceUsageMonitor:
     """Measures the resource usage of the command and all of its processes.
 
-    Only a cgroup gives their combined memory usage. It is sampled each time the run time has grown by a tenth, so a
-    shorter peak may be missed. Without a cgroup, the peak of the largest process is reported.
+    Their combined resident memory is read from a cgroup, or else from the processes. It is sampled each time the run
+    time has grown by a tenth, so a shorter peak may be missed. A limit that no cgroup enforces is checked more often.
     """
 
-    def __init__(self, groups: list[bytes]) -> None:
-        self._groups = [os.fsdecode(group) for group in groups]
-        self._started = self._next = time.monotonic()
+    def __init__(self, spec: dict[str, list[bytes]]) -> None:
+        self._groups = [os.fsdecode(group) for group in spec.get("cgroup", [])]
+        self._max_bytes = float(spec.get("max_memory_bytes", [b"inf"])[0])
+        self._was_over_limit = False
+        self._started = time.monotonic()
+        self._next = self._started + MIN_SAMPLE_INTERVAL_S
         self._peak_bytes = self._read_bytes = self._written_bytes = 0
         self._cpu_s = 0.0
         self._oom_kills = 0
@@ -206,12 +211,12 @@ class ResourceUsageMonitor:
 
     def include_batch_job(self) -> None:
         """Also measure the cgroup in which Slurm keeps all steps of this job on this node, if there is one."""
-        job, is_in_step, _ = find_memory_cgroup(os.getpid()).rpartition("/step_batch")
+        job, is_in_step, _ = system.find_memory_cgroup(os.getpid()).rpartition("/step_batch")
         self._outer_groups = [job] if is_in_step else []
 
     def include_container(self) -> None:
         """Also measure the cgroup of the container in which this process runs."""
-        roots = (find_memory_cgroup(os.getpid()), "/sys/fs/cgroup/memory", "/sys/fs/cgroup")
+        roots = (system.find_memory_cgroup(os.getpid()), "/sys/fs/cgroup/memory", "/sys/fs/cgroup")
         self._outer_groups = [root for root in roots if root and os.access(f"{root}/memory.stat", os.R_OK)][:1]
 
     def inspect_batch_output(self, chunk: bytes) -> None:
@@ -233,21 +238,42 @@ class ResourceUsageMonitor:
             os.write(file, b"0")
             os.close(file)
 
-    def sample(self, now: float) -> None:
-        """Sample the memory usage if a sample is due."""
-        if (self._groups or self._outer_groups) and now >= self._next:
+    def sample(self, now: float) -> bool:
+        """Sample the memory usage if a sample is due, and return whether the runner must kill the job for it."""
+        if now < self._next:
+            return False
+        cpu_s, used_bytes = time.process_time(), self._measure_memory_bytes()
+        self._peak_bytes = max(self._peak_bytes, used_bytes)
+        interval_s, is_over_limit = (now - self._started) / 10, False
+        if self._max_bytes != float("inf") and not self._groups:
+            is_over_limit = used_bytes > self._max_bytes
+            interval_s = min(interval_s, MEMORY_CHECK_INTERVAL_S)
+        interval_s = 0.0 if is_over_limit else max(interval_s, (time.process_time() - cpu_s) / MAX_SAMPLING_LOAD)
+        self._next = now + max(MIN_SAMPLE_INTERVAL_S, interval_s)
+        # Processes are measured one after another, so one sample can be too high while they fork or exit.
+        must_kill, self._was_over_limit = is_over_limit and self._was_over_limit, is_over_limit
+        self._oom_kills += must_kill
+        return must_kill
+
+    def _list_processes(self) -> list[int]:
+        return system.list_descendants()
+
+    def _measure_memory_bytes(self) -> int:
+        """Return the memory in use, or 0 if it is neither a new peak nor above the limit."""
+        if self._groups or self._outer_groups:
             # The page cache is not counted, because the kernel keeps files in memory as long as there is space.
             used_bytes = self._sum_counters("memory.stat", (b"total_rss", b"total_shmem"))  # These are of cgroup v1.
-            used_bytes = used_bytes or self._sum_counters("memory.stat", (b"anon", b"shmem"))
-            self._peak_bytes = max(self._peak_bytes, used_bytes)
-            self._next = now + max(MIN_SAMPLE_INTERVAL_S, (now - self._started) / 10)
+            return used_bytes or self._sum_counters("memory.stat", (b"anon", b"shmem"))
+        pids = self._list_processes()
+        upper_bound = sum(map(system.read_resident_bytes, pids))
+        return system.measure_memory_bytes(pids) if upper_bound > min(self._peak_bytes, self._max_bytes) else 0
 
     def get_next_sample_delay_s(self, now: float) -> float:
         """Return the time until the next sample is due."""
-        return max(0.0, self._next - now) if self._groups or self._outer_groups else MAX_POLL_S
+        return max(0.0, self._next - now)
 
     def check_out_of_memory(self) -> bool:
-        """Return whether the OOM killer has killed a process in the cgroups."""
+        """Return whether a process was killed for its memory, by the kernel or by the runner."""
         for name in ("memory.events", "memory.oom_control"):
             self._oom_kills = self._oom_kills or self._sum_counters(name, (b"oom_kill",))
         return self._oom_kills > 0
@@ -305,13 +331,11 @@ class StepPreemptionDetector:
     """
 
     def __init__(self) -> None:
-        self._events = LIBC.inotify_init1(os.O_CLOEXEC)
-        paths = [os.fsencode(f"{directory}/srun") for directory in os.get_exec_path()]
-        self._is_watching = max(LIBC.inotify_add_watch(self._events, path, IN_OPEN) for path in paths) >= 0
+        self._events = system.watch_opening([os.fsencode(f"{directory}/srun") for directory in os.get_exec_path()])
 
     def is_preempted(self) -> bool:
         """Return whether a step may have been cut short. The result is false if Slurm does not answer."""
-        if self._is_watching and not select.select([self._events], [], [], 0)[0]:
+        if self._events is not None and not select.select([self._events], [], [], 0)[0]:
             return False
         import subprocess
 
@@ -354,7 +378,7 @@ class JobRunner:
         self._max_log_bytes = max(2, int(spec["max_log_bytes"][0]))
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
         self._grace_s = float(spec["grace_s"][0])
-        self._usage = ResourceUsageMonitor(spec.get("cgroup", []))
+        self._usage = ResourceUsageMonitor(spec)
         # How often to check for a stop request, if the worker cannot send signals.
         self._stop_poll_interval_s = float(spec["stop_poll_interval_s"][0]) if "stop_poll_interval_s" in spec else None
         self._orphan_detector = None
@@ -364,7 +388,7 @@ class JobRunner:
             )
         # The file that notifies the worker that the job has finished.
         self._event_file = spec["end_event_file"][0] if "end_event_file" in spec else None
-        self._limits = [(kind, int(spec[name][0])) for name, kind in LIMITS.items() if name in spec]
+        self._max_file_bytes = int(spec.get("max_file_bytes", [b"0"])[0])
         self._marker = int(spec["process_marker"][0])
         self._wakeup = wakeup
         self._poll = select.poll()
@@ -549,7 +573,7 @@ class JobRunner:
     def _create_process(self, out: int, err: int) -> None:
         """Start the current step's command, with the given descriptors as its stdout and stderr."""
         error_read_fd, error_write_fd = os.pipe()
-        self._kill_pipe = open_kill_pipe()
+        self._kill_pipe = system.open_kill_pipe()
         runner = os.getpid()
         # Block signals until the child has reset the runner's handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED_SIGNALS)
@@ -566,20 +590,20 @@ class JobRunner:
             os.setpgid(0, 0)
             for end in self._kill_pipe:
                 fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
-            LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-            if os.getppid() != runner:  # The runner died before PR_SET_PDEATHSIG took effect.
+            system.exit_with_parent()
+            if os.getppid() != runner:  # The runner died before that took effect.
                 os._exit(127)
             for number in IGNORED_SIGNALS + HANDLED_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
-            set_oom_score(self._command_oom_score)
-            set_process_marker(0, self._marker)
+            system.set_oom_score(self._command_oom_score)
+            system.set_process_marker(0, self._marker)
             os.dup2(out, 1)
             os.dup2(err, 2)
             step = b"cgroup"
             self._usage.enter_cgroups()
-            for kind, maximum in self._limits:
-                set_rlimit(kind, maximum)
+            if self._max_file_bytes:
+                set_rlimit(resource.RLIMIT_FSIZE, self._max_file_bytes)
             step = b"chdir"
             os.chdir(self._directory)
             step = b"command"
@@ -604,7 +628,9 @@ class JobRunner:
             self._reap()
             now = time.monotonic()
             self._last_running = self._last_running if self._is_suspended else now
-            self._usage.sample(now)
+            if self._usage.sample(now) and self._status is None:
+                self._signal_command(signal.SIGKILL)  # It must not survive its children, and report success.
+                return
             if now >= last_heartbeat + heartbeat_interval_s:
                 last_heartbeat = now
                 touch_heartbeat()
@@ -660,12 +686,12 @@ class JobRunner:
         if self._orphan_detector is not None and self._orphan_detector.is_orphaned(now):
             self._terminate("orphaned", self._grace_s)
             return
-        if get_boottime_s() >= self._lease:
+        if system.get_uptime_s() >= self._lease:
             try:
                 self._lease = read_lease()
             except (ValueError, IndexError):
                 pass  # The file is damaged, so the lease counts as not extended.
-        if get_boottime_s() >= self._lease:
+        if system.get_uptime_s() >= self._lease:
             self._terminate("lease", min(self._grace_s, LEASE_GRACE_S))
         elif self._timeout_s is not None and now >= self._started + self._timeout_s:
             if self._checkpoint_signal and self._command:
@@ -675,7 +701,8 @@ class JobRunner:
                 self._terminate("timeout", self._grace_s)
 
     def _signal_command(self, number: int) -> None:
-        send_signal(self._command, number)
+        for pid in select_signal_receivers(self._command, number):
+            send_signal(pid, number)
 
     def _get_poll_timeout_ms(self) -> int:
         pause = min(
@@ -688,7 +715,7 @@ class JobRunner:
         elif self._end_at is not None:
             pause = min(pause, self._end_at - time.monotonic())
         elif self._stop_reason is None:
-            pause = min(pause, self._lease - get_boottime_s())
+            pause = min(pause, self._lease - system.get_uptime_s())
             if self._checkpoint_at is not None:
                 pause = min(pause, self._checkpoint_at - time.monotonic())
             if self._timeout_s is not None:
@@ -708,7 +735,7 @@ class JobRunner:
     def _terminate(self, reason: str, grace_s: float) -> None:
         self._stop_reason = reason
         self._kill_at = time.monotonic() + grace_s
-        for pid in list_descendants() if self._command else []:
+        for pid in system.list_descendants() if self._command else []:
             send_signal(pid, signal.SIGTERM)
             send_signal(pid, signal.SIGCONT)
 
@@ -741,7 +768,7 @@ class JobRunner:
         deadline = time.monotonic() + KILL_TIMEOUT_S
         killed: set[int] = set()
         while not self._no_children:
-            pids = list_descendants()
+            pids = system.list_descendants()
             for group in {get_process_group(pid) for pid in pids} - {0, os.getpgrp()}:
                 send_signal(-group, signal.SIGKILL)
             for pid in pids:
@@ -851,21 +878,7 @@ class JobRunner:
         return f"{subject} cannot be {'entered' if step == 'chdir' else 'started'}: {_describe_errno(int(number))}"
 
 
-LIBC = ctypes.CDLL(None)
 FILE_TYPE, REGULAR = 0o170000, 0o100000  # Defined here to avoid the import time of `stat`.
-
-
-def open_kill_pipe() -> tuple[int, int]:
-    """Return a pipe that makes the kernel kill the process group that owns it (see F_SETOWN) when this process dies.
-
-    PR_SET_PDEATHSIG alone would not reach the command's children. With O_ASYNC, closing one end of a pipe sends a
-    signal to the owner of the other end. Both ends are prepared, because either may be closed first.
-    """
-    ends = os.pipe()
-    for end in ends:
-        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
-        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
-    return ends
 
 
 def set_rlimit(kind: int, maximum: int) -> None:
@@ -889,11 +902,6 @@ def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
         except OSError as error:
             refused = refused or error
     raise refused or missing or FileNotFoundError
-
-
-def get_boottime_s() -> float:
-    """Return the seconds since the machine booted, including time spent suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def read_bytes(name: str, maximum: int) -> bytes:
@@ -947,18 +955,6 @@ def is_purged(run_dir: str, manifest_dir: str) -> bool:
     return bool(find_missing(run_dir, missing & read_paths(f"{manifest_dir}/manifest")))  # Both may have changed.
 
 
-def find_memory_cgroup(pid: int) -> str:
-    """Return the directory of a process's memory cgroup, or an empty string."""
-    try:
-        for line in read_text(f"/proc/{pid}/cgroup").splitlines():
-            _, controller, path = line.split(":", 2)
-            if controller in ("", "memory") and os.access(f"/sys/fs/cgroup/{controller}{path}/memory.stat", os.R_OK):
-                return f"/sys/fs/cgroup/{controller}{path}"
-    except OSError:
-        pass  # The process has just exited.
-    return ""
-
-
 def create_file(name: str) -> int:
     """Create a new file and open it for writing. Raises `OSError` if it already exists."""
     return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
@@ -981,11 +977,6 @@ def write_all(file: int, data: bytes) -> None:
 def read_lease() -> float:
     """Return the expiry time of the lease, on the boot-time clock."""
     return float(read_text("lease").split()[0])
-
-
-def read_start_time(pid: int) -> str:
-    """Return a process's start time in clock ticks since boot. With the PID, it identifies the process uniquely."""
-    return read_text(f"/proc/{pid}/stat").rpartition(")")[2].split()[19]
 
 
 def write_atomically(name: str, text: str, *, sync: bool = False) -> None:
@@ -1020,7 +1011,7 @@ def reserve_space() -> int:
     """Open an unnamed file with space for the exit report. Returns -1 if the disk is full or does not support it."""
     file = -1
     try:
-        file = os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600)
+        file = system.open_unnamed_file(".")
         write_all(file, bytes(END_BYTES))
     except OSError:
         if file >= 0:
@@ -1043,8 +1034,7 @@ def write_reserved(file: int, name: str, text: str, *, sync: bool) -> bool:
         if sync:
             os.fsync(file)
         remove_file(name)
-        # Passing a directory descriptor makes the link refer to the file itself, not to its entry in /proc.
-        os.link(f"/proc/self/fd/{file}", name, src_dir_fd=dir_fd, follow_symlinks=True)
+        system.link_open_file(file, name, dir_fd)
         if sync:
             os.fsync(dir_fd)
     except OSError:
@@ -1055,19 +1045,21 @@ def write_reserved(file: int, name: str, text: str, *, sync: bool) -> bool:
     return True
 
 
-def list_descendants(ancestor: int = 0) -> list[int]:
-    """List the descendants of a process, by default of this one, parents first.
+def select_signal_receivers(command: int, number: int) -> list[int]:
+    """Return the outermost processes of a command that have a handler for a signal, or else the command itself.
 
-    Processes that start or exit during the scan may be missed, so call this repeatedly.
+    The shell of a script without a `trap` would die of a signal that is meant for its program.
     """
-    found = [ancestor or os.getpid()]
-    for pid in found:
-        try:
-            for thread in os.listdir(f"/proc/{pid}/task"):
-                found += [int(child) for child in read_text(f"/proc/{pid}/task/{thread}/children").split()]
-        except (FileNotFoundError, ProcessLookupError):
-            continue
-    return found[1:]
+    receivers, covered = [], set[int]()
+    for pid in (command, *system.list_descendants(command)):
+        status = system.ProcessStatus(pid)
+        if status.parent in covered:
+            covered.add(pid)
+        # A shell has a handler for SIGINT even without a trap.
+        elif status.caught_signals >> (number - 1) & 1 and not (number == signal.SIGINT and status.name in SHELLS):
+            covered.add(pid)
+            receivers.append(pid)
+    return receivers or [command]
 
 
 def get_process_group(pid: int) -> int:
@@ -1106,7 +1098,7 @@ def claim_attempt() -> str:
         return ""
     pid = os.getpid()
     temp_name = f".runner.{os.urandom(8).hex()}"
-    record = f"{pid} {read_start_time(pid)} {BOOT_ID}\n"
+    record = f"{pid} {system.ProcessStatus(pid).start_time} {system.BOOT_ID}\n"
     file = create_file(temp_name)
     try:
         write_all(file, record.encode())
@@ -1123,7 +1115,7 @@ def claim_attempt() -> str:
 def set_up_process() -> int:
     """Make this process a runner, and return the descriptor that becomes readable when a signal arrives."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    LIBC.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    system.set_subreaper(enabled=True)
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     os.set_blocking(writing, False)
@@ -1133,26 +1125,6 @@ def set_up_process() -> int:
     for number in HANDLED_SIGNALS:
         signal.signal(number, lambda received, _: RECEIVED_SIGNALS.add(received))
     return reading
-
-
-def set_oom_score(score: bytes) -> None:
-    """Adjust how likely the OOM killer is to choose this process and its future children."""
-    try:
-        file = os.open("/proc/self/oom_score_adj", os.O_WRONLY)
-        try:
-            os.write(file, score)
-        finally:
-            os.close(file)
-    except OSError:
-        pass
-
-
-def set_process_marker(pid: int, marker: int) -> None:
-    """Mark a process and its future descendants for `processes.kill_leftovers`. PID 0 means this process."""
-    try:
-        resource.prlimit(pid, RLIMIT_LOCKS, (marker, resource.getrlimit(RLIMIT_LOCKS)[1]))
-    except (OSError, ValueError):
-        pass  # The host has a lower hard limit. The session and the environment still identify most processes.
 
 
 def _split_records(raw: bytes) -> list[bytes]:
@@ -1196,11 +1168,13 @@ def parse_spec(records: bytes) -> dict[str, list[bytes]]:
 
 
 def read_secrets(file: int) -> list[bytes]:
-    """Read the records of the job's secrets from a descriptor."""
+    """Read the records of the job's secrets from a pipe. Raises `EOFError` if its writer has died."""
     secrets = b""
     while chunk := os.read(file, CHUNK_BYTES):
         secrets += chunk
-    return _split_records(secrets)
+    if secrets and not secrets.endswith(b"\0\0"):
+        raise EOFError("the job's secrets are incomplete")
+    return _split_records(secrets[:-1])
 
 
 def redirect_to_null(*descriptors: int) -> None:
@@ -1240,9 +1214,6 @@ def main(directory: str, *options: str) -> None:
         sys.exit(job.run_as_batch_job(is_time_reduced="--time-reduced" in options))
 
 
-BOOT_ID = read_text("/proc/sys/kernel/random/boot_id")
-
 if __name__ == "__main__":
-    sys.path.append(os.path.dirname(__file__))
     sys.modules["runner"] = sys.modules[__name__]
     main(*sys.argv[1:])

@@ -15,7 +15,7 @@ from typing import Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
-from warrener.fs.job_files import try_reflink
+from warrener.core.system import try_reflink
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.transfers.base import TransferredFile, TransferSourceFile
 from warrener.transfers.confined_paths import ConfinedPath, open_parent_dir

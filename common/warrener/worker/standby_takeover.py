@@ -15,7 +15,6 @@ compared. If an update arrives at the last moment, the standby waits for the ful
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from typing import Final
 import structlog
 from pydantic import Field, ValidationError
 
+from warrener.core import system
 from warrener.core.clock import Clock
 from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import FencedError
@@ -103,7 +103,7 @@ class WorkerFailoverLeaseRecord(MessageModel):
     def has_exited(self) -> bool:
         """Whether the worker has certainly exited: it shut down cleanly, or its process on this host is gone."""
         process = ProcessIdentity(*self.process)
-        is_local = self.pid_namespace == _get_pid_namespace() and process.boot_id == get_current_process().boot_id
+        is_local = self.pid_namespace == system.get_pid_namespace() and process.boot_id == get_current_process().boot_id
         return self.released or (is_local and not is_alive(process))
 
 
@@ -113,7 +113,7 @@ class WorkerFailoverCoordinator:
     def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
         self._store, self._clock, self._name = store, clock, name
         self._record = WorkerFailoverLeaseRecord(
-            host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=_get_pid_namespace()
+            host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=system.get_pid_namespace()
         )
         self._renewed_at_s = float("-inf")
         self._lock = asyncio.Lock()
@@ -263,7 +263,3 @@ class _FailoverReportSpool(DirectoryWorkerStorage):
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         await super().delete_instances(instance_ids)
         self._failover.delete_instances(instance_ids)
-
-
-def _get_pid_namespace() -> int:
-    return os.stat("/proc/self/ns/pid").st_ino  # noqa: PTH116 - the symlink's target is not a real path

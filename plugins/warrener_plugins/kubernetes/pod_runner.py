@@ -17,6 +17,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
+from warrener.core import system
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.targets import runner
 from warrener.targets.redaction import SecretRedactor, StreamRedactor
@@ -33,7 +34,6 @@ FAILED_EXIT_CODE: Final = 100
 """The container's exit code if the runner has written its report, and the job has not succeeded."""
 STREAMS: Final = ("stdout", "stderr")
 
-_PR_SET_DUMPABLE: Final = 4
 _MAX_MESSAGE_BYTES: Final = 4000
 """Kubernetes keeps 4096 bytes of a termination message, in a Pod with up to three containers."""
 _MAX_ERROR_BYTES: Final = 1200
@@ -203,7 +203,7 @@ class PodJobRunner(runner.JobRunner):
         return False
 
     def _exec_command(self, *arguments: int) -> None:
-        runner.LIBC.prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)  # Otherwise only root could set this child's OOM score.
+        system.set_inspectable(enabled=True)  # Otherwise only root could set this child's OOM score.
         super()._exec_command(*arguments)
 
     def _read_exec_error(self) -> str | None:
@@ -302,10 +302,10 @@ def _write_inline_file(path: str, text: str) -> None:
 
 def main(job_file: str, scratch_dir: str, message_file: str) -> int:
     """Run the job, write the termination message, and return the container's exit code."""
-    with open("/proc/self/environ", "rb") as file:  # Python has added a locale to its own copy.
-        image_env = dict(record.partition(b"=")[::2] for record in file.read().split(b"\0")[:-1])
+    # Python has added a locale to its own copy of the environment.
+    image_env = dict(record.partition(b"=")[::2] for record in system.read_environment(os.getpid()))
     # This keeps the job, even as root, from this process's memory and descriptors, and so from the container's log.
-    runner.LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)
+    system.set_inspectable(enabled=False)
     wakeup = runner.set_up_process()
     for number in (signal.SIGINT, signal.SIGQUIT):  # An image can choose another stop signal.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGTERM))

@@ -10,7 +10,6 @@ starts any job, so that no job runs twice at once. Invocations that are alive le
 from __future__ import annotations
 
 import json
-import os
 import re
 import secrets
 import shutil
@@ -30,6 +29,7 @@ from warrener.client.embedded import Connection, connect
 from warrener.client.resuming import FollowerLocks
 from warrener.client.sync_client import Client
 from warrener.client.ui_links import describe_run_page
+from warrener.core import system
 from warrener.core.errors import ConflictError, InvalidWorkflowError, UnavailableError, WarrenerError
 from warrener.core.json_utils import Json
 from warrener.core.task_queues import LOCAL_TARGET
@@ -137,7 +137,7 @@ class Invocation:
         On this machine, two rules of Snakemake's local execution apply: threads are reduced to the number of cores, and
         `--jobs N` runs N single-threaded jobs at once, even on fewer cores. `--jobs unlimited` runs one job per core.
         """
-        threads, cores = max(threads, 1), len(os.sched_getaffinity(0))
+        threads, cores = max(threads, 1), system.count_cpus()
         if self._connection.state_dir is None or self._connection.target != LOCAL_TARGET:
             return threads
         if threads == 1 and cores < (self._options["slots"] or 0) < _MAX_SLOTS:

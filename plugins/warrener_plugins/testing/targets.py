@@ -22,6 +22,7 @@ from typing import Any, Final, Literal, NamedTuple
 import pytest
 import pytest_asyncio
 
+from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import JobFile
@@ -91,7 +92,7 @@ def shell(script: str) -> tuple[str, str, str]:
 
 def get_deadline_s(seconds: float) -> float:
     """Return the time that is this many seconds from now, on the clock that job leases use (`CLOCK_BOOTTIME`)."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) + seconds
+    return system.get_uptime_s() + seconds
 
 
 def is_running(state: JobStatus) -> bool:

@@ -19,9 +19,10 @@ from typing import NamedTuple
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
+from warrener.core.system import sync_filesystem
 from warrener.fs.job_files import copy_file, open_file
 from warrener.fs.remote_links import DOWNLOADS_DIR
-from warrener.fs.safe_io import open_directory, open_regular_file, sync_filesystem
+from warrener.fs.safe_io import open_directory, open_regular_file
 from warrener.fs.source_copies import MARKERS_DIR, is_source_copy
 from warrener.fs.threads import run_in_thread
 from warrener.sdk.file_access import list_file_versions

@@ -137,7 +137,6 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         after=_build_after_command(spec),
         checkpoint=_build_checkpoint_config(spec),
         resources=spec.resources.to_resources(),
-        has_auto_memory=dispatch.has_auto_memory,
         options=spec.target_options,
         config=spec.setup.config if spec.setup else {},
         name=f"{dispatch.workflow}.{dispatch.task_name}",

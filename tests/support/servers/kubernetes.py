@@ -19,7 +19,6 @@ import io
 import json
 import os
 import platform
-import select
 import shutil
 import signal
 import subprocess
@@ -49,6 +48,7 @@ from tests.support.servers.process import (
     run_command,
 )
 from tests.support.waiting import wait_until_sync
+from warrener.core.system import ProcessStatus
 
 _CHECKOUT = Path(__file__).parents[3]
 TOOLS = _CHECKOUT / ".warrener/kubernetes/bin"
@@ -388,7 +388,7 @@ def get_shared_cluster(run_directory: Path, owner_pid: int) -> KubernetesCluster
             command = [sys.executable, "-m", __name__, str(link.readlink()), f"--owner={owner_pid}"]
             files = [(os.POSIX_SPAWN_OPEN, 1, log, os.O_WRONLY | os.O_CREAT, 0o644), (os.POSIX_SPAWN_DUP2, 1, 2)]
             env = {**os.environ, "PYTHONPATH": str(_CHECKOUT)}
-            pid = os.posix_spawn(sys.executable, command, env, file_actions=files, setsid=True)
+            pid = os.posix_spawn(sys.executable, command, env, file_actions=files, setpgroup=0)
             wait_until_sync(lambda: (link / "ready").exists() or os.waitpid(pid, os.WNOHANG)[0], timeout_s=_TIMEOUT_S)
     if not (link / "ready").exists():
         raise ServerError(f"the Kubernetes cluster is not running: {log.read_text()}")
@@ -400,12 +400,13 @@ def main() -> None:
     parser.add_argument("directory", type=Path, help="a new directory, which is deleted at the end")
     parser.add_argument("--owner", type=int, metavar="PID", help="also stop when this process exits")
     arguments = parser.parse_args()
-    owners = [os.pidfd_open(arguments.owner)] if arguments.owner else []
+    owner = arguments.owner or os.getpid()
     install_cleanup_signal_handlers()
     with run_cluster(arguments.directory.resolve()) as cluster:
         print(f"export {CLUSTER_VARIABLE}={cluster.directory} KUBECONFIG={cluster.kubeconfig}", flush=True)
         try:
-            select.select(owners, [], [])
+            while ProcessStatus(owner).is_running:
+                time.sleep(0.5)
         except KeyboardInterrupt:
             signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second signal must not interrupt the cleanup.
 

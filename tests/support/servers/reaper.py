@@ -57,7 +57,7 @@ def _get_reaper_pipe(_pid: int) -> int:
         (os.POSIX_SPAWN_DUP2, devnull_fd, 1),
         (os.POSIX_SPAWN_DUP2, devnull_fd, 2),
     ]
-    os.posix_spawn(sys.executable, [sys.executable, "-I", "-S", __file__], {}, file_actions=files, setsid=True)
+    os.posix_spawn(sys.executable, [sys.executable, "-I", "-S", __file__], {}, file_actions=files, setpgroup=0)
     os.close(read_fd)
     os.close(devnull_fd)
     return write_fd

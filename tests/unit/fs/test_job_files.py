@@ -61,17 +61,6 @@ def test_sparse_files_stay_sparse(tmp_path: Path) -> None:
         assert file.read(4) == b"end\0"
 
 
-def test_copy_falls_back_if_copy_file_range_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuses(*_: object) -> int:
-        raise OSError(18, "Invalid cross-device link")
-
-    monkeypatch.setattr(os, "copy_file_range", refuses)
-    data = os.urandom(3_000_000)
-    (tmp_path / "data").write_bytes(data)
-    copy(tmp_path, ["data"], tmp_path / "copy")
-    assert (tmp_path / "copy/data").read_bytes() == data
-
-
 def test_file_that_changes_during_copy_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "log").write_text("one")
     copying = job_files.copy_files(tmp_path, job_files.collect_files(tmp_path, ["log"]).values(), tmp_path / "copy")

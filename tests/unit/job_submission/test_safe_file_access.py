@@ -32,22 +32,19 @@ RUNNER_HELPERS = {"runner.read_bytes", "runner.read_text"}
 ALLOWED = {
     # These open a lock file, /proc and a newly created file.
     "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
-    "attempt_dir.py": {"open_secrets_file"},  # The file exists only in memory.
     "functions.py": {"_read_sdk"},  # This reads the worker's own installed modules.
     "url_inputs.py": {"_download"},  # This opens a URL.
-    "host_checks.py": {"_create_memory_file", "_supports_hard_links"},  # These open only files that they have created.
+    "host_checks.py": {"_supports_hard_links"},  # This opens only files that it has created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
     # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.
     "cgroups.py": {"_read_cgroup_mounts", "_find_delegated_cgroup", "find_cgroups", "_write_setting"},
-    # These open /proc, a lock file and a marker file for a signal.
-    "processes.py": {"_is_leftover", "get_boot_id", "_read_start_time", "_try_lock", "_send_signal_once"},
+    # These open a lock file and a marker file for a signal.
+    "processes.py": {"_try_lock", "_send_signal_once"},
     "runner.py": {  # The runner cannot import the safe helper functions.
         "read_bytes",
         "create_file",
         "write_atomically",
-        "reserve_space",
         "write_reserved",
-        "set_oom_score",
         "sync_paths",
         "redirect_to_null",
         "_write_end_event",  # This writes next to the attempt directories, in a directory whose name jobs do not know.

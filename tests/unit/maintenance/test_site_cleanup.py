@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from warrener.core import system
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId
 from warrener.environments.lifecycle import record_use
@@ -19,8 +20,6 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance import site_cleanup as module
 from warrener.maintenance.site_cleanup import LocalSiteCleaner
 from warrener.messages.control import RunCompletionStatus
-from warrener.targets.processes import get_boot_id
-from warrener.targets.runner import read_start_time
 
 DAY = 86_400.0
 RUNNING, SUCCEEDED, FAILED, UNKNOWN = (RunId(character * 16) for character in "rsfz")
@@ -158,7 +157,9 @@ def test_run_retried_after_scan_keeps_its_files(site: SiteLayout) -> None:
 def test_run_with_job_running_on_this_host_keeps_its_files(site: SiteLayout) -> None:
     directory = site.attempts_dir / f"{SUCCEEDED}-0-1"
     with subprocess.Popen(["sleep", "60"], cwd=directory) as runner:
-        (directory / "runner").write_text(f"{runner.pid} {read_start_time(runner.pid)} {get_boot_id()}\n")
+        (directory / "runner").write_text(
+            f"{runner.pid} {system.ProcessStatus(runner.pid).start_time} {system.BOOT_ID}\n"
+        )
         cleaner = LocalSiteCleaner(site, FakeStore().get_run_ends)
         cleaner.remove(select_removals(cleaner.scan(ALL), ALL, 0))
         runner.kill()

@@ -25,9 +25,9 @@ import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.core.system import set_process_marker
 from warrener.scheduling.attempt_progress import update_progress
 from warrener.targets.processes import NO_PROCESS, kill_leftovers
-from warrener.targets.runner import set_process_marker
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.log_capture import SubprocessLogPipes
 from warrener.worker.functions.subprocess_main import FRAME_LENGTH

@@ -28,9 +28,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from pathlib import Path
 from typing import IO, Any
 
+from warrener.core import system
 from warrener.worker.functions import process_globals
 
 FRAME_LENGTH = struct.Struct("!I")
@@ -41,20 +41,21 @@ MAX_MEMORY_GROWTH_BYTES = 256 * 1024 * 1024
 PROGRESS_INTERVAL_S = 1.0
 """The minimum interval between progress messages."""
 
+_WATCHDOG_POLL_S = 0.25
 _MAIN = "__warrener_main__"
 
 
 def main(channel: int, alive: int) -> None:
     """Serve calls until the worker closes the socket."""
     _fork_watchdog(alive)
-    _raise_oom_score()
+    system.set_oom_score(b"500")  # The OOM killer should choose this process rather than its worker.
     with socket.socket(fileno=channel) as sock, sock.makefile("rb") as reader:
         _FunctionCallServer(sock, reader).serve()
 
 
 def _fork_watchdog(liveness_fd: int) -> None:
     """Start the watchdog with a double fork, so that nobody has to reap it. It keeps only the pipe open."""
-    server_pid = os.getpid()
+    server = os.getpid(), system.ProcessStatus(os.getpid()).start_time
     first = os.fork()
     if first:
         os.waitpid(first, 0)
@@ -64,18 +65,9 @@ def _fork_watchdog(liveness_fd: int) -> None:
         os._exit(0)
     os.dup2(liveness_fd, 0)
     os.closerange(1, 4096)
-    poller = select.poll()
-    poller.register(0, select.POLLIN)
-    with suppress(OSError):  # If pidfd_open is not permitted, the watchdog waits only for the worker to exit.
-        poller.register(os.pidfd_open(server_pid), select.POLLIN)
-    poller.poll()
+    while system.is_running(*server) and not select.select([0], [], [], _WATCHDOG_POLL_S)[0]:
+        pass
     os.killpg(0, signal.SIGKILL)
-
-
-def _raise_oom_score() -> None:
-    """Make the OOM killer choose this process rather than its worker."""
-    with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("500")
 
 
 class _FunctionCallServer:
@@ -103,10 +95,13 @@ class _FunctionCallServer:
             return
         self.send({"ready": True})
         process_globals.progress_callback = self._send_progress
-        first_bytes = _get_memory_bytes()
+        first_bytes = system.read_resident_bytes(os.getpid())
         while (request := self._read()) is not None:
             reply = self._execute(worker, request)
-            needs_restart = not _reset_process_state() or _get_memory_bytes() - first_bytes > MAX_MEMORY_GROWTH_BYTES
+            needs_restart = (
+                not _reset_process_state()
+                or system.read_resident_bytes(os.getpid()) - first_bytes > MAX_MEMORY_GROWTH_BYTES
+            )
             self.send(reply | {"needs_restart": needs_restart})
 
     def _execute(self, worker: Any, request: dict[str, Any]) -> dict[str, Any]:
@@ -191,10 +186,3 @@ def _load_worker(import_spec: dict[str, Any]) -> Any:
 def _run_ignoring_exit(load: Callable[[], object]) -> None:
     with suppress(SystemExit):  # The module may end with `worker.run()`, which exits immediately in a subprocess.
         load()
-
-
-def _get_memory_bytes() -> int:
-    try:
-        return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:
-        return 0

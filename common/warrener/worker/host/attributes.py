@@ -12,8 +12,7 @@ from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
 
-import psutil
-
+from warrener.core import system
 from warrener.messages.heartbeats import HostAttributes
 from warrener.worker.host.site_inventory import get_disk_usage_mib
 
@@ -39,8 +38,8 @@ def detect_host_attributes(
         size_mib, _ = get_disk_usage_mib(directory)
     pairs = (label.partition("=") for label in labels)
     return HostAttributes(
-        cores=_count_cores(),
-        memory_mib=_get_memory_mib(),
+        cores=system.count_cpus(),
+        memory_mib=system.get_memory_limit_bytes() // _MIB,
         gpus=len(devices),
         gpu_model=model,
         gpu_memory_mib=gpu_memory_mib,
@@ -52,24 +51,6 @@ def detect_host_attributes(
         labels={name.strip(): value.strip() for name, _, value in pairs},
         targets=sorted(targets),
     )
-
-
-def _count_cores() -> int:
-    """Count the cores that this process may use, which may be fewer than the host has."""
-    try:
-        return len(os.sched_getaffinity(0))
-    except AttributeError:
-        return os.cpu_count() or 1
-
-
-def _get_memory_mib() -> int:
-    """Return the memory that this process may use: the host's total, or the cgroup limit if that is lower."""
-    total_bytes = psutil.virtual_memory().total
-    try:
-        limit = Path("/sys/fs/cgroup/memory.max").read_text().strip()
-    except OSError:
-        limit = "max"
-    return min(total_bytes, int(limit) if limit.isdecimal() else total_bytes) // _MIB
 
 
 def _find_software(name: str) -> Iterator[str]:

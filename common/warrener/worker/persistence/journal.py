@@ -22,6 +22,7 @@ from pathlib import Path
 
 import structlog
 
+from warrener.core import system
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file, read_lines_limited, write_atomically
 
 MAX_RECORD_BYTES = 16 * 1024 * 1024
@@ -98,7 +99,7 @@ class Journal:
             while data:
                 data = data[os.write(descriptor, data) :]
             if sync:
-                os.fdatasync(descriptor)
+                system.sync_data(descriptor)
             return os.lseek(descriptor, 0, os.SEEK_END)
         finally:
             os.close(descriptor)

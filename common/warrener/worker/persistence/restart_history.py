@@ -20,6 +20,7 @@ from pathlib import Path
 
 import structlog
 
+from warrener.core import system
 from warrener.core.ids import AttemptRef
 from warrener.fs.safe_io import close_on_fork, try_lock
 from warrener.messages.heartbeats import EndedWorkerInstance
@@ -145,24 +146,6 @@ def _open_lock_file(directory: Path) -> int:
 
 def _describe_lock_holder(descriptor: int) -> str:
     """Describe the process that holds the lock, which may be a user's job."""
-    lock = os.fstat(descriptor)
-    with suppress(OSError):
-        for line in Path("/proc/locks").read_text().splitlines():
-            match line.split():
-                case [_, "FLOCK", _, _, pid, lock_id, *_] if lock_id.endswith(f":{lock.st_ino}") and _has_file_open(
-                    pid, lock
-                ):
-                    return f"{pid} ({Path(f'/proc/{pid}/comm').read_text(errors='replace').strip()})"
+    if (pid := system.find_lock_holder(os.fstat(descriptor))) is not None:
+        return f"{pid} ({system.ProcessStatus(pid).name})"
     return "unknown (in another container or on another host)"
-
-
-def _has_file_open(pid: str, file: os.stat_result) -> bool:
-    """Return whether a process has a file open.
-
-    `/proc/locks` names the process that took a lock, but a child that inherited the lock may have outlived it.
-    """
-    found = False
-    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-        with suppress(OSError):  # The descriptor has just been closed.
-            found = found or os.path.samestat(descriptor.stat(), file)
-    return found

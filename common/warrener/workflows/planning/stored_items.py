@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 from warrener.core.json_utils import Json
-from warrener.fs.safe_io import open_directory, sync_filesystem
+from warrener.core.system import sync_filesystem
+from warrener.fs.safe_io import open_directory
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest
 from warrener.sdk.serialization import INLINE_ITEM_BYTES, is_too_deep
 from warrener.sdk.storage import ValueStore, build_reference, find_nested_references

@@ -16,6 +16,7 @@ import hashlib
 import os
 import re
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -27,6 +28,7 @@ import structlog
 from warrener.api.admin import WorkerView
 from warrener.config.secret_files import FILE_SUFFIX
 from warrener.config.settings import Settings
+from warrener.core import system
 from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.fs.safe_io import (
     get_filesystem_time_s,
@@ -74,7 +76,7 @@ class _ProcessIdentity:
 
     @property
     def is_alive(self) -> bool:
-        return _read_start_time(self.pid) == self.started
+        return system.is_running(self.pid, self.started)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,18 +149,15 @@ class ProcessDriver:
             self._rotate_log(self._get_path(number, "log"))
             wrapped = ["/bin/sh", "-c", _WRAPPER_SCRIPT, str(self._get_path(number, "pid")), *self._argv]
             environment = {**self._environment, "WARRENER_WORKER": self._get_worker_name(number)}
-            os.set_inheritable(lock, True)  # The child inherits the lock, and keeps it even if the autoscaler dies.
             with open_directory(self._directory) as directory:
                 log_fd = open_for_append(self._get_path(number, "log").name, dir_fd=directory)
             try:
-                pid = os.posix_spawn(
-                    wrapped[0], wrapped, environment, setsid=True,
-                    file_actions=[
-                        (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-                        (os.POSIX_SPAWN_DUP2, log_fd, 1),
-                        (os.POSIX_SPAWN_DUP2, log_fd, 2),
-                    ],
+                # The child inherits the lock, and keeps it even if the autoscaler dies.
+                process = subprocess.Popen(  # noqa: S603 - the administrator has configured the command
+                    wrapped, env=environment, start_new_session=True, pass_fds=[lock],
+                    stdin=subprocess.DEVNULL, stdout=log_fd, stderr=log_fd,
                 )  # fmt: skip
+                pid, process.returncode = process.pid, 0  # `_reap_child` waits for it, so `Popen` must not.
             finally:
                 os.close(log_fd)
         finally:
@@ -311,15 +310,6 @@ def _read_last_line(path: Path) -> str:
     except OSError as error:
         return f"the log cannot be read: {error.strerror}"
     return next((line.strip()[-_MAX_LOG_LINE_CHARS:] for line in reversed(lines) if line.strip()), "the log is empty")
-
-
-def _read_start_time(pid: int) -> str | None:
-    """Return a process's start time in clock ticks, or `None` if the process is gone or is a zombie."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-    except OSError:
-        return None
-    return None if fields[0] == "Z" else fields[19]
 
 
 _PREFIX = "WARRENER_"

@@ -58,7 +58,7 @@ def wait_for_secrets() -> bytes | None:
             data = file.read()
     os.unlink("secrets")
     if data.endswith(SECRETS_TERMINATOR):
-        return data[:-1]
+        return data
     return b"" if os.path.exists("stop") else None
 
 
@@ -73,12 +73,17 @@ def write_start_event(batch: str) -> None:
 
 
 def set_stdin(data: bytes) -> None:
-    """Replace the standard input with an in-memory file that contains `data`."""
-    file = os.memfd_create("stdin")
-    with os.fdopen(os.dup(file), "wb") as writer:
-        writer.write(data)
-    os.lseek(file, 0, os.SEEK_SET)
-    os.dup2(file, 0)
+    """Replace the standard input with a pipe that yields `data`. A child writes it, because it may not fit at once."""
+    reading, writing = os.pipe()
+    if data and os.fork() == 0:
+        try:
+            os.close(reading)
+            with open(writing, "wb") as pipe:
+                pipe.write(data)
+        finally:
+            os._exit(0)
+    os.close(writing)
+    os.dup2(reading, 0)
 
 
 def main(batch: str, index: str, job: str) -> None:

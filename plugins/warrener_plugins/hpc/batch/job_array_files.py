@@ -28,6 +28,7 @@ from typing import Any
 
 import structlog
 
+from warrener.core import system
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file, read_regular_file, write_atomically
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets import runner
@@ -92,7 +93,7 @@ class JobArrayFileStore:
         other_names = len({attempt.job_name for attempt in attempts}) - 1
         name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
         description = {
-            "runner": str(self._install_script(Path(str(runner.__file__)), "container_runner.py")),
+            "runner": str(self._install_script(Path(str(runner.__file__)), "container_runner.py", system.__file__)),
             "member": str(self._install_script(Path(str(compute_node_script.__file__)))),
             "resource_options": attempts[0].resource_options,
             "reduced_time_s": attempts[0].reduced_time_s,
@@ -213,8 +214,8 @@ class JobArrayFileStore:
         return StoredJobArray(batch, members, number)
 
     def _install_script(self, source: Path, *modules: str) -> Path:
-        """Copy a script and the named modules beside it to the shared `bin` directory, and return the script's path."""
-        texts = {name: source.with_name(name).read_bytes() for name in (source.name, *modules)}
+        """Copy a script and its modules, given by paths from its directory, to the shared `bin`. Return the copy."""
+        texts = {Path(name).name: (source.parent / name).read_bytes() for name in (source.name, *modules)}
         directory = self._directory / "bin" / sha256(b"".join(texts.values())).hexdigest()[:16]
         for name, text in texts.items():
             if not (directory / name).exists():

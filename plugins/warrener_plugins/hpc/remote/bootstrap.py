@@ -30,6 +30,7 @@ _SHIPPED_MODULES = {
         "core/redaction.py",
         "core/shell_and_paths.py",
         "core/sizes.py",
+        "core/system.py",
         "environments/__init__.py",
         "environments/agent.py",
         "environments/images.py",

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from warrener.core import system
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 from warrener.fs.remote_links import RemoteLink
@@ -51,6 +52,7 @@ _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 _PAGE_CHARACTERS = 4 * 1024 * 1024
 _JOB_SCRIPTS = (
     FORK_SERVER_SCRIPT,
+    Path(system.__file__),
     *map(FORK_SERVER_SCRIPT.with_name, ("runner.py", "container_runner.py")),
     Path(str(compute_node_script.__file__)),
 )

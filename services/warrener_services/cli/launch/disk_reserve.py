@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from warrener.client.state_directory import MIN_FREE_BYTES
+from warrener.core import system
 
 RESERVE_FILE = "reserve"
 RESERVE_BYTES = 8 * 1024 * 1024
@@ -30,7 +31,7 @@ def adjust_reserve(state: Path) -> None:
         if free_bytes < MIN_FREE_BYTES:
             file.truncate(max(0, size_bytes - _STEP_BYTES))
         elif size_bytes < RESERVE_BYTES and free_bytes > 2 * RESERVE_BYTES:
-            os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
+            system.allocate_space(file.fileno(), RESERVE_BYTES)
 
 
 @asynccontextmanager

@@ -32,10 +32,10 @@ from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
+from warrener.core.system import sync_filesystem
 from warrener.environments.lifecycle import get_project_marker
 from warrener.fs.project_roots import current_project
 from warrener.fs.remote_links import DOWNLOADS_DIR
-from warrener.fs.safe_io import sync_filesystem
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.transfers.base import (
