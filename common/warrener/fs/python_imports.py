@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import ast
+import gc
 import sys
+import threading
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from warrener.fs.safe_io import read_bytes
+
+_PARSER_LOCK = threading.Lock()
 
 ModuleLocator = Callable[[str], Sequence[Path]]
 """Returns the directories in which a top-level module is searched, or none if the module is not local."""
@@ -29,11 +33,18 @@ class LocalModule(NamedTuple):
 
 def parse_source(source: bytes) -> ast.Module:
     """Parse Python source. Invalid source gives an empty module, because its error appears when it is imported."""
-    try:
-        with warnings.catch_warnings(action="ignore"):
+    # CPython 3.11 keeps one recursion counter for all threads that build a syntax tree, and raises SystemError if they
+    # interleave (CPython issue 106905). Only a garbage collection can switch threads meanwhile.
+    with _PARSER_LOCK, warnings.catch_warnings(action="ignore"):
+        was_collecting = gc.isenabled()
+        gc.disable()
+        try:
             return ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError):
-        return ast.Module([], [])
+        except (SyntaxError, ValueError, RecursionError, MemoryError):
+            return ast.Module([], [])
+        finally:
+            if was_collecting:
+                gc.enable()
 
 
 def iter_imports(tree: ast.AST, package: str) -> Iterator[str]:

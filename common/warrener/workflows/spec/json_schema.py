@@ -23,6 +23,7 @@ from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import core_schema
 
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortFormModel
+from warrener.fs.python_imports import parse_source
 from warrener.scheduling.retries import format_duration
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.spec.workflow import WorkflowFieldsSpec
@@ -96,7 +97,7 @@ def _get_field_docstrings(model: type[BaseModel]) -> dict[str, str]:
 
 @cache
 def _parse_classes(module: str) -> dict[str, ast.ClassDef]:
-    tree = ast.parse(inspect.getsource(sys.modules[module]))
+    tree = parse_source(inspect.getsource(sys.modules[module]).encode())
     return {node.name: node for node in tree.body if isinstance(node, ast.ClassDef)}
 
 
