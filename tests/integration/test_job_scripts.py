@@ -85,3 +85,9 @@ async def test_output_directories_are_not_created_through_a_link(worker):
         script(worker, f"{text}; exit 3", inputs=["data", "link"], outputs=["link/new/x"])
     )
     assert (failure.exit_code, worker.output["stdout"]) == (3, "")
+
+
+@pytest.mark.parametrize("name", ["KILL", "TERM"])
+async def test_attempt_is_lost_if_its_runner_is_killed(worker, name):
+    failure = await worker.expect_failure(script(worker, f"kill -{name} $PPID; sleep 60"))
+    assert failure.cause is FailureCause.LOST

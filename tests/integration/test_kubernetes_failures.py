@@ -175,7 +175,7 @@ async def test_evictions_and_deletions_are_noticed_even_during_an_outage(site: S
         await start_job(target, make_job(), deleted.ref)  # This must not run the attempt again.
         for job, expected in ((unseen, "evicted"), (deleted, "its Job was deleted")):
             ended = await wait_for_end(target, job)
-            assert ended.is_target_fault
+            assert ended.can_requeue
             assert expected in ended.reason
 
 

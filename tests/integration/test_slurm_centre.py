@@ -253,7 +253,7 @@ async def test_preempted_job_is_lost_even_if_it_handles_the_signal(slurm, user, 
     slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
     end = await wait_for_end(user.target, job)
     assert isinstance(end, JobLost)
-    assert (end.is_target_fault, end.node) == (True, "n1")
+    assert (end.can_requeue, end.node) == (True, "n1")
     if partition != "grace":
         assert "DUE TO PREEMPTION" in (await read_output(user.target, job))["stderr"]
 
@@ -269,7 +269,7 @@ async def test_step_that_exits_with_0_is_a_success_only_without_preemption(slurm
         (user.directory / "go").touch()
     end = await wait_for_end(user.target, job)
     assert isinstance(end, JobLost) == is_preempted
-    assert end.is_target_fault if is_preempted else (end.exit_code, end.error) == (0, None)
+    assert end.can_requeue if is_preempted else (end.exit_code, end.error) == (0, None)
 
 
 async def test_accounting_shows_task_run_and_exit_code(slurm, user) -> None:

@@ -293,8 +293,8 @@ class JobLost(NamedTuple):
     """A job that has no processes left and whose result will never be known, for example after its host rebooted."""
 
     reason: str
-    is_target_fault: bool = False
-    """Whether the target, rather than the job, is certain to be at fault, for example after a node failure."""
+    can_requeue: bool = True
+    """False if the job never started, and another attempt would probably end in the same way."""
     job_id: str = ""
     """`job_id` and `node` are as in `JobActive`."""
     node: str = ""
@@ -305,7 +305,7 @@ class JobLost(NamedTuple):
         return self.reason == NEVER_STARTED.reason
 
 
-NEVER_STARTED = JobLost("the job was stopped before it started")
+NEVER_STARTED = JobLost("the job was stopped before it started", can_requeue=False)
 """The status of a job that was stopped while it was queued, and therefore recorded nothing."""
 
 

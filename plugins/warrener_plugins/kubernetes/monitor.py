@@ -224,7 +224,7 @@ class JobMonitor:
         if report is not None:
             self.log.finish(report)
             if not report.is_terminated and not self.log.has_result(report):
-                return JobLost("its Pod's log was deleted before the result had been read", is_target_fault=True)
+                return JobLost("its Pod's log was deleted before the result had been read")
         return ended
 
     def _set_status(self, new: JobStatus) -> None:

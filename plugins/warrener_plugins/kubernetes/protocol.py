@@ -222,9 +222,9 @@ class PodReport(NamedTuple):
         if self.is_terminated and kill_reason is not None:
             return replace(self.ended, stop_reason=kill_reason)
         if self.is_terminated:
-            return JobLost("the job's Pod was terminated before the job had finished", is_target_fault=True)
+            return JobLost("the job's Pod was terminated before the job had finished")
         if str(self.ended.stop_reason) == pod_runner.STAGING_FAILED:
-            return JobLost(self.ended.error or "", is_target_fault=True)
+            return JobLost(self.ended.error or "")
         return self.ended
 
     def get_result(self, logged_result: bytes | None) -> bytes | None:

@@ -209,7 +209,7 @@ def _quote(status: Manifest) -> str:
 
 
 def _lose(reason: str) -> JobLost:
-    return JobLost(reason, is_target_fault=True)
+    return JobLost(reason)
 
 
 def _reject(error: str) -> JobFinished:

@@ -26,6 +26,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.targets.redaction import SecretRedactor
+from warrener.targets.runner import EXTERNAL_STOP_MESSAGE
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
 
@@ -125,8 +126,10 @@ def get_undeclared_files(output: Json) -> UndeclaredFiles:
 
 def _check_target_failure(status: JobFinished | JobLost) -> None:
     """Raise `TaskFailedError` if the target has lost the job or will never run it."""
-    if isinstance(status, JobLost) and status.is_target_fault:
+    if isinstance(status, JobLost) and status.can_requeue:
         raise TaskFailedError(FailureCause.LOST, status.reason)
+    if isinstance(status, JobFinished) and status.error == EXTERNAL_STOP_MESSAGE:
+        raise TaskFailedError(FailureCause.LOST, EXTERNAL_STOP_MESSAGE)
     if isinstance(status, JobFinished) and status.stop_reason == "rejected":
         raise TaskFailedError(FailureCause.REJECTED, status.error or "the target will never run the job")
 
@@ -211,7 +214,7 @@ def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingJobStep:
     A job that was stopped from outside, other than by its timeout, keeps its overall status.
     """
     steps = {step.part: step for step in status.parts}
-    if not steps or status.stop_reason not in (None, "timeout"):
+    if not steps or status.stop_reason not in (None, "timeout") or status.error == EXTERNAL_STOP_MESSAGE:
         return DecidingJobStep(status)
     exit_summary = ", ".join(map(_format_step_exit, status.parts))
     before, after, after_spec = steps.get("before"), steps.get("after"), spec.after

@@ -311,7 +311,7 @@ def test_batch_is_removed_even_if_disk_is_too_full_to_rename(tmp_path: Path) -> 
 # ── Saved job results ──
 
 VERDICTS = [
-    JobLost("its node has failed", is_target_fault=True),
+    JobLost("its node has failed"),
     JobFinished(0, 0.0, "rejected", "too long"),
     JobFinished(-9, 0.0, "timeout"),
     JobFinished(-9, 0.0, out_of_memory=True),

@@ -107,7 +107,7 @@ def test_failures_of_a_node_are_not_the_jobs_fault(status: dict[str, Any], expec
     pod = {"metadata": {}, "status": {"phase": "Failed", "containerStatuses": [container], **status}}
     ended = get_final_status({"status": {}}, pod, "")
     assert isinstance(ended, JobLost)
-    assert ended.is_target_fault
+    assert ended.can_requeue
     assert expected in ended.reason
 
 

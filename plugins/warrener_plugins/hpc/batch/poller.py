@@ -53,15 +53,14 @@ def infer_final_state(
     `log_tail` is the end of the job's error output, which is added to the error message.
     """
     if not rows:
-        return JobLost(
-            f"the job has disappeared, and the batch system has no record of how it ended{_format_log_suffix(log_tail)}"
-        )
+        reason = "the job has disappeared, and the batch system has no record of how it ended"
+        return JobLost(reason + _format_log_suffix(log_tail), can_requeue=has_started)
     row = rows[-1]
     if row.termination_cause in _KILLED_STATES:
         return _KILLED_STATES[row.termination_cause]
     if row.termination_cause == "user" and row.node and not has_started:
         # Slurm itself cancels a job that a node cannot start.
-        return JobLost(f"job {row.id} failed to start on node {row.node}", is_target_fault=True)
+        return JobLost(f"job {row.id} failed to start on node {row.node}")
     if row.termination_cause == "user":
         return JobFinished(
             -signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled in the batch system {row.reason}".strip()
@@ -69,15 +68,14 @@ def infer_final_state(
     if row.phase != "ended":
         consequence = "the cause was not reported" if row.phase in STARTED_PHASES else "requeued"
         return JobLost(
-            f"job {row.id} was interrupted in the batch system, and {consequence} ({row.reason or row.native_state})",
-            True,
+            f"job {row.id} was interrupted in the batch system, and {consequence} ({row.reason or row.native_state})"
         )
     summary = "was terminated by the cluster" if row.termination_cause else "ended without reporting a result"
     where = f" on node {row.node}" if row.node else ""
     state = f"{row.native_state}: {row.reason}" if row.reason and not row.termination_cause else row.native_state
     return JobLost(
         f"job {row.id} {summary}{where} ({state}){_format_log_suffix(log_tail)}",
-        row.termination_cause in ("preempted", "node_failure"),
+        can_requeue=has_started or row.termination_cause in ("preempted", "node_failure"),
     )
 
 

@@ -156,7 +156,7 @@ def save_verdict(directory: Path, verdict: JobFinished | JobLost) -> JobFinished
     again.
     """
     if isinstance(verdict, JobLost):
-        fields: list[object] = ["lost", verdict.reason, verdict.is_target_fault]
+        fields: list[object] = ["lost", verdict.reason, verdict.can_requeue]
     else:
         fields = ["ended", verdict.exit_code, verdict.stop_reason, verdict.error, verdict.out_of_memory]
     temp_name = f"verdict.{os.urandom(8).hex()}"
@@ -182,8 +182,8 @@ def _read_verdict(directory: Path, report: JobFinished | None) -> JobFinished | 
     except (OSError, ValueError, RecursionError):
         return None
     match fields:
-        case ["lost", str(reason), bool(caused_by_target)]:
-            return JobLost(reason, caused_by_target)
+        case ["lost", str(reason), bool(can_requeue)]:
+            return JobLost(reason, can_requeue)
         case ["ended", int(code), "timeout" | "rejected" | None as stopped, str() | None as error, bool(oom)] if (
             report is not None or code < 0 or stopped == "rejected"  # Only the runner's report can establish a success.
         ) and abs(code) <= disk.MAX_EXIT_CODE:
