@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
+import sys
+from uuid import uuid4
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from tests.support.job_executor_harness import JobExecutorHarness
 from warrener.core.errors import FailureCause
-from warrener.core.shell_and_paths import add_shell_fallback, build_script_command
+from warrener.core.shell_and_paths import add_shell_fallback, build_script_command, hide_script
+from warrener.targets.runner import select_signal_receivers
 
 HIDDEN_FAILURES = ["(exit 3)\necho done", "(exit 3) | cat"]
 
@@ -91,3 +98,49 @@ async def test_output_directories_are_not_created_through_a_link(worker):
 async def test_attempt_is_lost_if_its_runner_is_killed(worker, name):
     failure = await worker.expect_failure(script(worker, f"kill -{name} $PPID; sleep 60"))
     assert failure.cause is FailureCause.LOST
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "ps -eww -o args; true",
+        "#!/bin/sh\nps -eww -o args; true",
+        f"#!{sys.executable}\nimport os; os.system('ps -eww -o args')",
+        "#!/usr/bin/env perl\nsystem('ps -eww -o args');",
+    ],
+    ids=["bash", "sh", "python", "perl"],
+)
+async def test_no_script_is_in_the_process_list(worker, text):
+    mark = uuid4().hex
+    hook = {"shell": f"{text} # {mark}"}
+    await worker.executor.execute(script(worker, hook["shell"], before=hook, after=hook, setup={"init": ["true"]}))
+    assert worker.output["stdout"].count("COMMAND\n") == 3
+    assert mark not in worker.output["stdout"]
+
+
+LINES = [
+    "echo $0 $# $LINENO", "false", "false && true", "(exit 3) | cat", "echo $unset", "# comment", "", "no-such-program",
+    "cat <<'END'\n$x \\ `y`\nEND", "trap 'echo exit $?' EXIT", "shopt -s extglob\necho @(a|b)", "set +e", "cat", "exit 4",
+    "f() { false; echo in; }; f || echo out", "echo \"it's\" \\\n  more", "env | grep -c SCRIPT", "! true",
+]  # fmt: skip
+
+
+@given(st.lists(st.sampled_from(LINES), min_size=1, max_size=6))
+def test_hidden_script_behaves_as_in_plain_bash(lines):
+    def run(argv, env):
+        done = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        return done.returncode, done.stdout, done.stderr
+
+    plain = build_script_command("\n".join(lines))
+    assert run(*hide_script(plain, "SCRIPT")) == run(plain, {})
+
+
+@pytest.mark.parametrize("name", ["USR1", "INT"])
+def test_checkpoint_signal_is_for_the_program_of_a_script_without_a_trap(name):
+    program = "import os, signal, time; signal.signal(signal.SIGUSR1, print); print(os.getpid()); time.sleep(60)"
+    argv = build_script_command(f"{sys.executable} -uc '{program}' | cat; true")
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, start_new_session=True) as shell:
+        pid = int(shell.stdout.readline())
+        receivers = select_signal_receivers(shell.pid, signal.Signals[f"SIG{name}"])
+        os.killpg(shell.pid, signal.SIGKILL)
+    assert receivers == [pid]

@@ -14,6 +14,7 @@ POSIX_SHEBANG = "#!/bin/sh\n"
 """The first line of a script that keeps running after a command has failed."""
 
 STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
+_POSIX_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 _FIND_BASH = """\
 for bash in bash /bin/bash; do
   command -v "$bash" >/dev/null && exec "$bash" "$@"
@@ -61,6 +62,33 @@ def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
     if tuple(argv[:-1]) != STRICT_BASH:
         return argv
     return ("/bin/sh", "-c", _FIND_BASH, "sh", *argv[1:])
+
+
+def hide_script(argv: Sequence[str], variable: str) -> tuple[Sequence[str], dict[str, str]]:
+    """Move a script from the command line, which every user of a host can read, into the environment.
+
+    Unlike a file, a variable reaches every target and container, and leaves `$0` and Python's module path unchanged.
+
+    Args:
+        argv: Any command. Only a result of `build_script_command` is changed.
+        variable: The name of the variable for the script. The script's own commands do not inherit it.
+
+    Returns:
+        The command to run, and the variables that it needs.
+    """
+    *interpreter, script = argv
+    is_shebang = script.startswith("#!") and interpreter == [*script[2:].partition("\n")[0].split(), "-c"]
+    if tuple(interpreter) != STRICT_BASH and not is_shebang:
+        return argv, {}
+    programs = [word.rpartition("/")[2] for word in interpreter]
+    if not _POSIX_SHELLS.isdisjoint(programs):
+        argv = [*interpreter, f'eval "unset {variable}; ${variable}"']
+    elif any(name.startswith("python") for name in programs):
+        argv = [*interpreter, f"exec(__import__('os').environ.pop('{variable}'))"]
+    else:
+        loader = f'exec 9<<END\n${variable}\nEND\nunset {variable}; exec "$@" /dev/fd/9'
+        argv = ["/bin/sh", "-c", loader, "sh", *interpreter[:-1]]
+    return argv, {variable: script}
 
 
 def keep_exported_functions(argv: Sequence[str]) -> Sequence[str]:

@@ -23,7 +23,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TargetDownError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.redaction import is_secret_reference
-from warrener.core.shell_and_paths import add_shell_fallback, build_script_command
+from warrener.core.shell_and_paths import add_shell_fallback, build_script_command, hide_script
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob
 from warrener.fs.secrets import EXTERNAL_SCOPE, read_secret
@@ -234,11 +234,11 @@ class ScriptJobAdapter(ExternalJobAdapter):
             **configured_env,
             **secrets,
         }
-        argv = add_shell_fallback(build_script_command(getattr(self._options, script)))
+        argv, script_env = hide_script(build_script_command(getattr(self._options, script)), "WARRENER_MAIN_SCRIPT")
         # Use files, because a background job would keep pipes open.
         with TemporaryFile() as out, TemporaryFile() as err:
             process = await asyncio.create_subprocess_exec(
-                *argv, env=env, start_new_session=True,
+                *add_shell_fallback(argv), env=env | script_env, start_new_session=True,
                 stdin=asyncio.subprocess.DEVNULL, stdout=out, stderr=err,
             )  # fmt: skip
             try:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path, PurePosixPath
 
-from warrener.core.shell_and_paths import add_shell_fallback
+from warrener.core.shell_and_paths import add_shell_fallback, hide_script
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.environments.base import ACTIVATION_SCRIPT
 from warrener.environments.lifecycle import COMPLETE_MARKER
@@ -116,13 +116,19 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
     if spec.checkpoint is not None:
         task_env[CHECKPOINT_ENV_VAR] = str(directory / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
+    commands = {}
+    for step, command in (("before", spec.before), ("main", spec), ("after", spec.after)):
+        if command is not None:
+            argv, script_env = hide_script(command.argv, f"WARRENER_{step.upper()}_SCRIPT")
+            commands[step] = _wrap_command(spec, argv)
+            task_env |= script_env
     reserved = {*task_env, "WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     secret, container = spec.secrets.keys() - reserved, None
     if spec.is_in_container:
         own_env = {name: value for name, value in env.items() if name not in reserved}
         container, env = _build_container(spec, own_env, directory, task_env.get(CHECKPOINT_ENV_VAR)), {}
     return Job(
-        argv=_wrap_command(spec, spec.argv),
+        argv=commands["main"],
         directory=directory,
         files=spec.files,
         subdirectories=_get_output_dirs(spec.outputs),
@@ -133,8 +139,8 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
             name: read_secret(spec.secrets[name], secrets, get_job_scope(dispatch.project)) for name in sorted(secret)
         },
         timeout_s=dispatch.timeout_s,
-        before=BeforeCommand(_wrap_command(spec, spec.before.argv), spec.before.skip_exit) if spec.before else None,
-        after=_build_after_command(spec),
+        before=BeforeCommand(commands["before"], spec.before.skip_exit) if spec.before else None,
+        after=spec.after and AfterCommand(commands["after"], spec.after.timeout.total_seconds(), spec.after.always),
         checkpoint=_build_checkpoint_config(spec),
         resources=spec.resources.to_resources(),
         options=spec.target_options,
@@ -162,13 +168,6 @@ def _get_output_dirs(outputs: Sequence[str]) -> list[str]:
     """Return the parent directory of each output, up to the first component with a wildcard."""
     parents = (takewhile(lambda part: "*" not in part, PurePosixPath(name).parts[:-1]) for name in outputs)
     return sorted({"/".join(parts) for parts in parents} - {""})
-
-
-def _build_after_command(spec: JobSpec) -> AfterCommand | None:
-    after = spec.after
-    if after is None:
-        return None
-    return AfterCommand(_wrap_command(spec, after.argv), after.timeout.total_seconds(), after.always)
 
 
 def _build_checkpoint_config(spec: JobSpec) -> CheckpointConfig | None:
