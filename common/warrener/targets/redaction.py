@@ -1,4 +1,4 @@
-"""Redacts a job's secrets from its logs, its result and its error messages."""
+"""Redacts a job's secrets from its logs and its error messages, and keeps them out of its result."""
 
 from __future__ import annotations
 
@@ -10,6 +10,11 @@ from contextlib import suppress
 
 from warrener.core.json_utils import Json
 
+SECRET_IN_RESULT_MESSAGE = (
+    "the result contains one of the task's secrets, so it cannot be stored; "  # noqa: S105
+    "write it to an output file, leave the secret out, or pass a value that is not confidential in `env`"
+)
+_WITHHELD_KEY = "$withheld"
 _MASK = "***"
 _MIN_SECRET_PART_CHARS = 8
 """The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
@@ -47,6 +52,17 @@ class SecretRedactor:
         if isinstance(value, dict):
             return {self.redact_text(key): self.redact_json(item) for key, item in value.items()}
         return self.redact_text(str(value)) if str(value) in self._values else value
+
+    def withhold_result(self, result: Json) -> Json:
+        """Return a result that may leave the job's host. If it had to be redacted, `is_in_result` still rejects it."""
+        if (redacted := self.redact_json(result)) == result:
+            return result
+        return {**(redacted if isinstance(redacted, dict) else {}), _WITHHELD_KEY: True}
+
+    def is_in_result(self, result: Json) -> bool:
+        """Return whether a result contains a secret. Its task must then fail, because a redacted result is wrong."""
+        result = self.withhold_result(result)
+        return isinstance(result, dict) and _WITHHELD_KEY in result
 
     def count_partial_match(self, text: str) -> int:
         """Return how many characters at the end of a text could be the start of a secret."""

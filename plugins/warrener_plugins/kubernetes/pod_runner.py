@@ -244,7 +244,7 @@ class PodJobRunner(runner.JobRunner):
         if len(data) > MAX_OUTPUT_BYTES:
             return b"*" * len(data)
         try:
-            value = self._redactor.redact_json(json.loads(data))
+            value = self._redactor.withhold_result(json.loads(data))
             return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
         except (ValueError, RecursionError):
             return self._redactor.redact_text(os.fsdecode(data)).encode(errors="surrogateescape")

@@ -25,7 +25,7 @@ from warrener.core.sizes import format_binary_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
-from warrener.targets.redaction import SecretRedactor
+from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.targets.runner import EXTERNAL_STOP_MESSAGE
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
@@ -78,7 +78,10 @@ def get_job_output(
         _raise_failure(FailureCause.OOM, _describe_oom(resources, has_auto_memory=has_auto_memory), status, stderr_tail)
     if status.exit_code != 0:
         _raise_failure(part or FailureCause.EXIT, _describe_exit(status.exit_code), status, stderr_tail)
-    return redactor.redact_json(_read_output(reader, status))
+    output = _read_output(reader, status)
+    if output != {"exit_code": 0} and redactor.is_in_result(output):
+        raise TaskFailedError(FailureCause.REJECTED, SECRET_IN_RESULT_MESSAGE)
+    return output
 
 
 def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -73,3 +74,14 @@ def test_nul_byte_is_replaced():
 
 def test_message_that_was_truncated_within_a_secret_is_redacted():
     assert SecretRedactor(["canary-of-the-database"]).redact_message("no file canary-of-the") == "no file ***"
+
+
+TEXTS = st.text("ab*", max_size=4)
+
+
+@given(st.recursive(TEXTS | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner), max_leaves=4))
+def test_result_is_unchanged_or_rejected(result):
+    redactor = SecretRedactor(["ab"])
+    sent, has_secret = redactor.withhold_result(result), "ab" in json.dumps(result)
+    assert "ab" not in json.dumps(sent)
+    assert (sent != result, redactor.is_in_result(sent), redactor.is_in_result(result)) == (has_secret,) * 3
