@@ -183,9 +183,8 @@ async def test_secrets_are_masked_in_output_logs_and_errors(worker):
         'printf %s "$P" | cut -c1-6 | tr -d "\\n"; sleep 0.4; printf %s "$P" | cut -c7-; exit $CODE'
     )
     secrets = {"P": "secret://db"}
-    assert await worker.executor.execute(worker.make_assignment(script, secrets=secrets, env={"CODE": "0"})) == {
-        "p": "***"
-    }
+    rejected = await worker.expect_failure(worker.make_assignment(script, secrets=secrets, env={"CODE": "0"}))
+    assert "the result contains one of the task's secrets" in str(rejected)
     failed = await worker.expect_failure(worker.make_assignment(script, secrets=secrets, env={"CODE": "1"}, attempt=2))
     assert "canary" not in str(failed) + str(worker.output)
     assert "it is ***" in worker.output["stdout"]

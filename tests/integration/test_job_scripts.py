@@ -120,7 +120,8 @@ async def test_no_script_is_in_the_process_list(worker, text):
 
 LINES = [
     "echo $0 $# $LINENO", "false", "false && true", "(exit 3) | cat", "echo $unset", "# comment", "", "no-such-program",
-    "cat <<'END'\n$x \\ `y`\nEND", "trap 'echo exit $?' EXIT", "shopt -s extglob\necho @(a|b)", "set +e", "cat", "exit 4",
+    "cat <<'END'\n$x \\ `y`\nEND", "trap 'echo exit $?' EXIT", "shopt -s extglob\necho @(a|b)", "set +e",
+    "cat", "exit 4",
     "f() { false; echo in; }; f || echo out", "echo \"it's\" \\\n  more", "env | grep -c SCRIPT", "! true",
 ]  # fmt: skip
 

@@ -44,7 +44,7 @@ async def test_job_can_neither_forge_records_nor_leak_secrets(start, kubernetes_
     target, job = await start(script, secrets={"KEY": "canary-bird"})
     assert (await wait_for_end(target, job)).exit_code == 3
     assert (await read_output(target, job))["both"] == "result\t0\t1\t\n***\n"
-    assert await asyncio.to_thread(target.open_output(job).read_result, 100) == b'["***"]'
+    assert await asyncio.to_thread(target.open_output(job).read_result, 100) == b'{"$withheld":true}'
     (pod,) = kubernetes_namespace.list_objects("pods")
     assert "ry-bird" not in f"{pod} {kubernetes_namespace.kubectl('logs', pod['metadata']['name'])}"
 

@@ -28,6 +28,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob
 from warrener.fs.secrets import EXTERNAL_SCOPE, read_secret
 from warrener.messages.sensors import SensorResult
+from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.transfers.http import HttpResponse, RestrictedHttpClient, parse_url
 
 
@@ -40,15 +41,17 @@ class ExternalJobStateMapping(BaseModel):
     failed: tuple[str, ...] = ("failed", "cancelled")
     absent: tuple[str, ...] = ("absent",)
 
-    def to_sensor_result(self, state: str, output: Json, error: str) -> SensorResult:
+    def to_sensor_result(self, state: str, output: Json, error: str, redactor: SecretRedactor) -> SensorResult:
         """Convert a state name that the external system reported to "succeeded", "failed", "absent" or "running"."""
         if state.lower() in map(str.lower, self.succeeded):
+            if redactor.is_in_result(output):
+                return SensorResult(state="failed", message=SECRET_IN_RESULT_MESSAGE)
             return SensorResult(state="succeeded", output=output)
         if state.lower() in map(str.lower, self.failed):
-            return SensorResult(state="failed", message=error or state)
+            return SensorResult(state="failed", message=redactor.redact_text(error or state))
         if state.lower() in map(str.lower, self.absent):
             return SensorResult(state="absent")
-        return SensorResult(state="running", message="" if state == "running" else state)
+        return SensorResult(state="running", message="" if state == "running" else redactor.redact_text(state))
 
 
 _MAX_RESPONSE_BYTES, _MAX_BODY_EXCERPT = 1024 * 1024, 300
@@ -117,6 +120,7 @@ class HttpJobAdapter(ExternalJobAdapter):
             str(state),
             _get_response_field(response, options.output_field),
             str(_get_response_field(response, options.error_field) or ""),
+            self._create_redactor(),
         )
 
     async def cancel(self, job: LaunchedExternalJob) -> None:
@@ -125,32 +129,38 @@ class HttpJobAdapter(ExternalJobAdapter):
             "POST" if options.cancel else "DELETE", _format_job_url(options.cancel or options.poll, job), {}
         )
 
+    def _create_redactor(self) -> SecretRedactor:
+        """Return a redactor that finds the tokens of the headers even without their scheme, such as Bearer."""
+        secrets = _read_secrets(self._options.headers, self.settings)
+        return SecretRedactor(secret.rpartition(" ")[2] for secret in secrets.values())
+
     async def _send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None) -> HttpResponse:
         """Send a request, and return the response if it succeeded or is a 404 or 410 for a GET.
 
         Raises:
             TaskFailedError: For any other response.
         """
-        configured_headers, secrets_dir = self._options.headers, self.settings.secrets_dir
-        secrets = {
-            name: read_secret(value, secrets_dir, EXTERNAL_SCOPE)
-            for name, value in configured_headers.items()
-            if is_secret_reference(value)
-        }
+        secrets = _read_secrets(self._options.headers, self.settings)
         if not all(token.isascii() and token.isprintable() and token == token.strip() for token in secrets.values()):
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 "a secret in the headers must be one line of ASCII, without leading or trailing whitespace",
             )
-        sent = {"Accept": "application/json", **configured_headers, **secrets, **headers}
+        sent = {"Accept": "application/json", **self._options.headers, **secrets, **headers}
         response = await self._http.request(method, url, body=body, headers=sent, max_bytes=_MAX_RESPONSE_BYTES)
         if response.is_success or (method == "GET" and response.status in (HTTPStatus.NOT_FOUND, HTTPStatus.GONE)):
             return response
-        text = response.body.decode(errors="replace")
-        for secret in secrets.values():
-            text = text.replace(secret.split()[-1], "***")  # Redact the token even without its scheme, such as Bearer.
+        text = self._create_redactor().redact_text(response.body.decode(errors="replace"))
         message = f"{parse_url(url).host} returned HTTP {response.status}{': ' * bool(text)}{text[:_MAX_BODY_EXCERPT]}"
         raise TaskFailedError(FailureCause.ERROR, message)
+
+
+def _read_secrets(values: Mapping[str, str], settings: Settings) -> dict[str, str]:
+    return {
+        name: read_secret(value, settings.secrets_dir, EXTERNAL_SCOPE)
+        for name, value in values.items()
+        if is_secret_reference(value)
+    }
 
 
 def _format_job_url(pattern: str, job: LaunchedExternalJob) -> str:
@@ -208,31 +218,30 @@ class ScriptJobAdapter(ExternalJobAdapter):
                 FailureCause.REJECTED,
                 "the launch script did not print a job ID as its last line; a job may have started",
             )
-        return LaunchedExternalJob(id=output.splitlines()[-1].strip())
+        if self._create_redactor().is_in_result(job_id := output.splitlines()[-1].strip()):
+            raise TaskFailedError(FailureCause.REJECTED, "the ID of the job that has started contains a secret")
+        return LaunchedExternalJob(id=job_id)
 
     async def poll(self, job: LaunchedExternalJob) -> SensorResult:
         state, _, rest = (await self._run_script("poll", {"JOB_ID": job.id})).partition("\n")
         output: Json = rest or None
         with suppress(ValueError):
             output = from_json(rest, allow_inf_nan=False)
-        return self._options.to_sensor_result(state.strip(), output, rest)
+        return self._options.to_sensor_result(state.strip(), output, rest, self._create_redactor())
 
     async def cancel(self, job: LaunchedExternalJob) -> None:
         await self._run_script("cancel", {"JOB_ID": job.id})
 
+    def _create_redactor(self) -> SecretRedactor:
+        return SecretRedactor(_read_secrets(self._options.env, self.settings).values())
+
     async def _run_script(self, script: str, variables: Mapping[str, str], *, from_end: bool = False) -> str:
         """Run a script, and return the beginning of its output, or the end if `from_end` is true."""
-        configured_env, secrets_dir = self._options.env, self.settings.secrets_dir
-        secrets = {
-            name: read_secret(value, secrets_dir, EXTERNAL_SCOPE)
-            for name, value in configured_env.items()
-            if is_secret_reference(value)
-        }
         env = {
             **{name: os.environ[name] for name in _INHERITED_ENV_VARS if name in os.environ},
             **variables,
-            **configured_env,
-            **secrets,
+            **self._options.env,
+            **_read_secrets(self._options.env, self.settings),
         }
         argv, script_env = hide_script(build_script_command(getattr(self._options, script)), "WARRENER_MAIN_SCRIPT")
         # Use files, because a background job would keep pipes open.
@@ -251,10 +260,9 @@ class ScriptJobAdapter(ExternalJobAdapter):
             output = (
                 _read_output(err.fileno(), from_end=True) if code else _read_output(out.fileno(), from_end=from_end)
             )
-        for secret in secrets.values():
-            output = output.replace(secret, "***")
         if code == 0:
             return output
+        output = self._create_redactor().redact_text(output)
         message = f"the {script} script exited with code {code}{': ' * bool(output)}{output[-_MAX_STDERR_EXCERPT:]}"
         raise (
             TargetDownError(message)

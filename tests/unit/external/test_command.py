@@ -139,3 +139,13 @@ def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest
 def test_invalid_config_is_rejected_with_location(tmp_path: Path, name: str, options: Any, description: str) -> None:
     with pytest.raises(InvalidSettingsError, match=f"external.yaml:1: systems.{name}: {description}"):
         ExternalJobHarness(tmp_path, name, options)
+
+
+def test_result_with_a_secret_fails_the_task(tmp_path: Path) -> None:
+    write_secret(tmp_path / "external/key", "hush")
+    scripts = {"launch": "echo 1", "poll": "echo succeeded; echo ${KEY}ed"}
+    events_harness = make_harness(tmp_path, **scripts, env={"KEY": "secret://key"})
+    run = events_harness.submit_external()
+    events_harness.launch()
+    assert events_harness.poll_to_end(run) == "failed"
+    assert "contains one of the task's secrets" in events_harness.get_task(run).message
