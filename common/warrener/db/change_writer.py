@@ -248,7 +248,7 @@ _RUN_EDITS = (
             ("paused_at",),
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
-            ("force", "is_triggered", "target", "submitted_by"),
+            ("force", "trigger_chain", "target", "submitted_by"),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,

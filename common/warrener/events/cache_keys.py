@@ -184,7 +184,7 @@ def _get_relevant_value(field: str, value: Json) -> Json:
 def _get_logical_time(root: RunRow, cache: Mapping[str, Json]) -> Json:
     time = root.logical_time and root.logical_time.timestamp()
     # Corrected data triggers another run for the same logical time, and a job need not declare that it reads the data.
-    return [time, root.key] if cache.get("is_default") and root.is_triggered else time
+    return [time, root.key] if cache.get("is_default") and root.trigger_chain else time
 
 
 def _render_key(

@@ -261,3 +261,18 @@ def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_
             {"sources": {"s": {"map": {"run": "w", "params": {"dya": 1}}}}}
         ).warnings[0]
     )
+
+
+@pytest.mark.parametrize("length", [1, 2, 3])
+def test_cycle_that_deployment_cannot_see_stops_with_an_alert(events_harness: EventsHarness, length: int) -> None:
+    for n in range(length):
+        events_harness.deploy_workflow(f"w{n}", {"generate": call(generates_tasks=True)}, on={"datasets": f"d{n}"})
+    for announcement in (1, 2):
+        announce(events_harness, "d0/first")
+        for n in range(length):
+            producer = call(produces=f"d{(n + 1) % length}/next")
+            events_harness.finish_task("generate", output={"tasks": {"produce": producer}})
+            events_harness.finish_task("produce")
+            events_harness.advance_and_settle()
+        assert [len(events_harness.list_runs_of(f"w{n}")) for n in range(length)] == [announcement] * length
+    assert "trigger each other in a loop" in str(events_harness.client.list_alerts())

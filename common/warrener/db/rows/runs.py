@@ -112,8 +112,8 @@ class RunRow:
     """The class that provides the default `retries` instead of `task_class`. If empty, each task's own class does."""
     force: bool | None = None
     """Whether the run's tasks run even if their results are cached."""
-    is_triggered: bool | None = None
-    """Whether a data set or an event has started the run."""
+    trigger_chain: str | None = None
+    """If a data set or an event has started the run: the triggered workflows that led to it and its own, by spaces."""
     target: str | None = None
     """The name of the target for the jobs that do not name one. `None` stands for `local`."""
     submitted_by: str | None = None

@@ -322,12 +322,33 @@ class EventConsumerActions:
             journal.cost += planner.cost + _RUN_COST
         if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
             run.origin, run.origin_max, run.waits_for = RunOrigin("trigger", self._consumer.name), 1, "origin"
-        run.is_triggered, run.target = True, run_factory.default_target
+        run.trigger_chain, run.target = self._extend_chain(entries), run_factory.default_target
         self.runs.append(run)
         self._reads += [
             DatasetReadRow(run.id, entry.version, journal.offset) for entry in entries if entry.version is not None
         ]
         return run.id
+
+    def _extend_chain(self, entries: Sequence[ParsedEventJournalEntry]) -> str:
+        """Return the `trigger_chain` of the run that some entries start.
+
+        A deployment cannot see every cycle, because tasks can be generated. Each chain is therefore longer than that of
+        its cause, and names no workflow twice. Any higher bound would let a cycle multiply its runs.
+
+        Raises:
+            TaskFailedError: If the workflow's own triggered runs have caused all the entries.
+        """
+        workflow, offsets = self._action["run"], {entry.version for entry in entries} - {None}
+        roots = [version.root for version in self._journal.rows.versions.list_where_in("offset", offsets)]
+        causes = {run.id: run.trigger_chain for run in self._journal.tx.runs.load({*filter(None, roots)}).values()}
+        chains = [((root and causes.get(root)) or "").split() for root in roots] or [[]]
+        if not (acyclic := [chain for chain in chains if workflow not in chain]):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the workflows trigger each other in a loop ({' → '.join([*chains[0], workflow])}), so it was "
+                "stopped; remove one of these links, or use `repeat` within one workflow",
+            )
+        return " ".join([*dict.fromkeys(name for chain in acyclic for name in chain), workflow])
 
     @cached_property
     def _owner_rejection(self) -> str | None:
