@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import parse_qs, urlsplit
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.redaction import split_host_list
+from warrener.core.redaction import URL_ENCODING_HINT, has_unencoded_password, split_host_list
 
 if TYPE_CHECKING:
     import ssl
@@ -75,8 +75,10 @@ def check_url(url: str, setting: str, *, trust_network: bool) -> str:
         trust_network: Whether the user has allowed insecure connections.
 
     Raises:
-        InvalidSettingsError: If the connection would be insecure. The message contains no part of the URL.
+        InvalidSettingsError: If the URL is ambiguous or insecure. The message contains no part of it.
     """
+    if _get_scheme(url) in _REMEDIES and has_unencoded_password(url):  # Its host is then unknown.
+        raise InvalidSettingsError(f"{setting} has an @ after its host name. {URL_ENCODING_HINT}")
     if not trust_network and get_transport_security(url) is TransportSecurity.INSECURE:
         raise InvalidSettingsError(
             f"{setting}: a connection to another host needs TLS with a verified certificate; {get_tls_remedy(url)}. "

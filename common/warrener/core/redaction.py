@@ -39,6 +39,21 @@ _DATABASE_USERINFO_PATTERN = re.compile(
 )
 
 
+URL_ENCODING_HINT: Final = (
+    "Special characters in the user name, password or path need percent-encoding:"
+    " write / as %2F, @ as %40, : as %3A, ? as %3F, # as %23 and % as %25"
+)
+
+
+def has_unencoded_password(url: str) -> bool:
+    """Return whether the URL of a server has an `@` after its host, other than in the value of a query parameter.
+
+    `amqp://me:12/34@host/` parses as the host `me`, and connection errors would then show a part of the password.
+    """
+    address, _, query = url.partition("://")[2].partition("?")
+    return "@" in address.replace("#", "/").partition("/")[2] + query.partition("=")[0]
+
+
 def split_host_list(url: str) -> tuple[str, list[str], str]:
     """Split a URL into the text before its hosts, the comma-separated hosts with their ports, and the rest."""
     prefix = _DATABASE_USERINFO_PATTERN.match(url) or re.match(r"\A[^:/]*+://(?:[^/?#]*@)?", url)

@@ -35,13 +35,10 @@ from warrener.broker.rabbitmq.frame_codec import AmqpConnection, install_lenient
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 from warrener.core.errors import BrokerBlockedError, BrokerUnavailableError, InvalidSettingsError
+from warrener.core.redaction import URL_ENCODING_HINT, has_unencoded_password
 
 _URL_FORMAT_HINT = (
     "use amqp://user:password@host:port/vhost, or for a cluster amqp://user:password@one,two,three/vhost?queues=quorum"
-)
-_URL_ENCODING_HINT = (
-    "Special characters in the user name, password or virtual host need percent-encoding:"
-    " write / as %2F, @ as %40, : as %3A, ? as %3F, # as %23 and % as %25"
 )
 
 
@@ -78,11 +75,10 @@ def parse_broker_url(text: str) -> BrokerNodes:
         urls = []  # The exception is discarded because its message may contain the password.
     if scheme not in ("amqp", "amqps") or not urls or not all(url.host for url in urls):
         raise InvalidSettingsError(
-            f"WARRENER_BROKER is not a valid RabbitMQ URL; {_URL_FORMAT_HINT}. {_URL_ENCODING_HINT}"
+            f"WARRENER_BROKER is not a valid RabbitMQ URL; {_URL_FORMAT_HINT}. {URL_ENCODING_HINT}"
         )
-    if "@" in path or "@" in query.partition("=")[0] or "#" in authority:
-        # `amqp://me:12/34@host/` parses as the host `me`, and connection errors would then show part of the password.
-        raise InvalidSettingsError(f"WARRENER_BROKER has an @ after its host name. {_URL_ENCODING_HINT}")
+    if has_unencoded_password(text):
+        raise InvalidSettingsError(f"WARRENER_BROKER has an @ after its host name. {URL_ENCODING_HINT}")
     for name in ("cafile", "certfile", "keyfile"):  # The error of `ssl` would not name the file.
         if (file := urls[0].query.get(name)) and not os.access(file, os.R_OK):
             raise InvalidSettingsError(f"WARRENER_BROKER: cannot read the file that the URL gives as {name}: {file}")
