@@ -424,3 +424,28 @@ def test_job_that_fills_disk_fails_and_gives_its_space_back(project: Project) ->
     assert "No space left on device" in done.stdout, done.stdout + done.stderr
     assert "0 ran, 0 cached, 1 failed" in done.stdout
     assert "reserve" not in done.stdout
+
+
+OVERSIZED = """\
+workflow: large
+params: {threads: 64}
+publish: [n/*]
+defaults: {resources: {cpus: 64, memory: 900TiB}}
+tasks:
+  constant: {shell: "true"}
+  plain: {cache: false, outputs: n/plain, shell: &write "echo {{ resources.cpus }} > {{ outputs }}"}
+  map: {for_each: [a, b], resources: {cpus: "{{ params.threads }}"}, outputs: "n/{{ item }}", shell: *write}
+  small: {resources: {cpus: 2, memory: 1GiB}, outputs: n/small, shell: *write}
+  child: {workflow: inner}
+workflows:
+  inner: {tasks: {check: {shell: "test {{ resources.cpus }} = 3"}}}
+"""
+
+
+def test_requests_above_the_own_machine_are_reduced_with_a_warning(tmp_path: Path) -> None:
+    (tmp_path / "large.yaml").write_text(OVERSIZED)
+    env = os.environ | {"WARRENER_CPUS": "3"}
+    output = subprocess.check_output([WARRENER, "run", "large.yaml"], cwd=tmp_path, env=env, text=True, timeout=200)
+    threads = {path.name: int(path.read_text()) for path in (tmp_path / "results/n").iterdir()}
+    assert threads == {"plain": 3, "a": 3, "b": 3, "small": 2}
+    assert "and 4 more: warning: reduced cpus from 64 to 3 and memory from" in output

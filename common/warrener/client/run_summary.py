@@ -139,10 +139,21 @@ def summarize_run(client: Client, run: str) -> RunSummary:
         {label: counts[label] for label in _COUNT_ORDER},
         paths,
         failure,
-        warnings=[clean_output_line(f"{task.name}: {task.message}") for task in noted],
+        warnings=_group_warnings(noted),
         leftovers=published.leftovers if published else (),
         leftover_count=published.leftover_count if published else 0,
     )
+
+
+def _group_warnings(tasks: Sequence[TaskView]) -> list[str]:
+    """Return one line for each distinct warning, after the first task that has it."""
+    names: dict[str | None, list[str]] = {}
+    for task in tasks:
+        names.setdefault(task.message, []).append(task.name)
+    return [
+        clean_output_line(f"{first}{f' and {len(others):,} more' if others else ''}: {message}")
+        for message, (first, *others) in names.items()
+    ]
 
 
 def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> Counter[str]:

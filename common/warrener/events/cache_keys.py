@@ -26,6 +26,7 @@ from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOut
 _IGNORED_FIELDS = frozenset(
     {
         "resources",
+        "notice",
         "target_options",
         "checkpoint",
         "once",

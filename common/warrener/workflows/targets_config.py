@@ -36,6 +36,7 @@ from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, Field, ValidationError, model_validator
+from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
@@ -225,6 +226,8 @@ class TargetsConfig(SpecModel):
 
     allow_any_options: bool = Field(default=False, strict=True)
     """Whether jobs may set every batch system option that their target does not list, to any value."""
+    local_capacity: SkipJsonSchema[dict[str, int]] = Field(default={})
+    """The cores and bytes of a single user's machine, which its server records. No larger worker can ever join it."""
 
     def __bool__(self) -> bool:
         return bool(self.targets or self.applications)
@@ -263,7 +266,9 @@ def load_active_targets(tx: Transaction, cached: ActiveTargetsConfig) -> ActiveT
     if row is None:
         return ActiveTargetsConfig()
     try:
-        return ActiveTargetsConfig(row.version, parse_targets_config(json.loads(row.text), is_applied=True))
+        config = parse_targets_config(json.loads(row.text), is_applied=True)
+        capacity = tx.targets.get_default().get("local_capacity", {})
+        return ActiveTargetsConfig(row.version, config.model_copy(update={"local_capacity": capacity}))
     except InvalidWorkflowError as error:  # The file was written by a later release.
         raise ValueError(f"version {row.version} of the targets file cannot be read: {error}") from error
 
@@ -412,7 +417,7 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
     if plan.run.target is not None:
         plan = replace(plan, tasks=_route_to_run_target(plan.tasks, plan.run.target))
     if not targets_config and not any(
-        task.kind is TaskKind.JOB and _requires_targets_config(task) for task in plan.tasks
+        task.kind is TaskKind.JOB and _requires_targets_config(task, targets_config) for task in plan.tasks
     ):
         return plan
     applier = _TargetSettingsApplier(targets_config, defer_errors, plan.run.target)
@@ -529,10 +534,14 @@ def _apply_to_env_task(task: TaskPlan, owner: str, targets_config: TargetsConfig
     return replace(task, spec=spec, spec_json=dump_json(spec))
 
 
-def _requires_targets_config(task: TaskPlan) -> bool:
+def _requires_targets_config(task: TaskPlan, config: TargetsConfig) -> bool:
     """Return whether a job uses a field that only a targets file can resolve."""
     raw_spec = task.spec.get("template", task.spec)
-    return "application" in raw_spec or "target_options" in raw_spec
+    return (
+        "application" in raw_spec
+        or "target_options" in raw_spec
+        or ("resources" in raw_spec and bool(config.local_capacity))
+    )
 
 
 @dataclass(slots=True)
@@ -615,6 +624,7 @@ def _resolve_target_settings(
         )
         problems.append(ValidationProblem((*path, "application"), message))
     installation = installations.get(name)
+    is_local = (raw_spec.get("target") or run_target or LOCAL_TARGET) == LOCAL_TARGET
     settings = TargetJobSettings(
         name,
         installation.argv if installation else (),
@@ -625,6 +635,7 @@ def _resolve_target_settings(
         target.max_time_s,
         _get_max_timeout_s(task.policy, target, get_extra_time_s(raw_spec)),
         config=target.config,
+        capacity=targets_config.local_capacity if is_local else {},
     )
     problems.extend(
         _validate_options(parse_batch_options(raw_spec.get("target_options") or {}), name, target, targets_config, path)

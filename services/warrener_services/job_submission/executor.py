@@ -244,6 +244,9 @@ class JobExecutor:
         """Stage all files of a job, and return the job with the paths that they have on its target."""
         dispatch, report = assignment.dispatch, partial(report_wait, assignment)
         report_outage = partial(report_wait, assignment, down=True)
+        if spec.notice:
+            assignment.warning = spec.notice
+            assignment.log("stderr", f"warning: {spec.notice}\n")
         if dispatch.is_confined:
             from warrener_services.job_submission.confinement import check_image
 
@@ -416,7 +419,7 @@ class JobExecutor:
             warnings.append(f"not cached, because it used {read} in the workflow's directory; add that to inputs")
         for warning in warnings:
             assignment.log("stderr", f"{'warning' if spec.function else 'note'}: {warning}\n")
-        assignment.warning = "; ".join(warnings) if spec.function else ""
+        assignment.warning = "; ".join(filter(None, [spec.notice, *(warnings if spec.function else ())]))
         return not (found.read[0] or found.missed[0])
 
     async def _collect_result(

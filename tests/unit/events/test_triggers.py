@@ -271,8 +271,8 @@ def test_cycle_that_deployment_cannot_see_stops_with_an_alert(events_harness: Ev
         announce(events_harness, "d0/first")
         for n in range(length):
             producer = call(produces=f"d{(n + 1) % length}/next")
-            events_harness.finish_task("generate", output={"tasks": {"produce": producer}})
-            events_harness.finish_task("produce")
+            events_harness.finish_attempts(output={"tasks": {"produce": producer}})
+            events_harness.finish_attempts()
             events_harness.advance_and_settle()
         assert [len(events_harness.list_runs_of(f"w{n}")) for n in range(length)] == [announcement] * length
     assert "trigger each other in a loop" in str(events_harness.client.list_alerts())

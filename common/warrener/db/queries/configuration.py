@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
@@ -62,6 +63,11 @@ class ConfigFileQueries(BaseQueries):
     def get_latest(self) -> ConfigFileRow | None:
         """Return the version that is currently in effect, if there is one."""
         return self._fetch_first(ConfigFileRow, select(self._table).order_by(self._table.c.version.desc()))
+
+    def get_default(self) -> Mapping[str, Json]:
+        """Return the content of version 0, which is empty if there is none."""
+        row = self._fetch_first(ConfigFileRow, select(self._table).where(self._table.c.version == 0))
+        return {} if row is None else json.loads(row.text)
 
     def set_default(self, content: Mapping[str, Json] | None, now: datetime) -> None:
         """Store or remove version 0, which is in effect until a file is applied. No service may be running."""

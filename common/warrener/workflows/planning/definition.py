@@ -813,6 +813,8 @@ def _parse_task(
     is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
     is_constant = is_plain and references == NO_REFERENCES and not is_workerless and not task.environment
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
+    # A job's resources are known only when the settings of its target have been applied.
+    is_rendered_late = references.is_deferred or references.attempt or "resources" in references.names
     if is_constant:
         spec = validate_spec(task.kind, spec, task.spec_path, problems)
     plan = TaskPlan(
@@ -822,7 +824,7 @@ def _parse_task(
         scheduling_key=task.scheduling_key,
         needs=(),
         spec=spec,
-        is_unresolved=references.is_deferred or references.attempt or is_workerless or _varies_by_attempt(task),
+        is_unresolved=is_rendered_late or is_workerless or _varies_by_attempt(task),
         priority=task.priority,
         slots=task.slots,
         policy=task.policy,

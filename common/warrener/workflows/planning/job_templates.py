@@ -35,6 +35,8 @@ from warrener.workflows.templates.filters import FileList, FilePattern, Template
 from warrener.workflows.templates.shell_scripts import compile_script
 
 _HOOK_FIELDS: Final = ("before", "after")
+CAPACITY_KEY: Final = "target capacity"
+"""The entry of a job's context that holds `TargetJobSettings.capacity`. No template can name it."""
 _FIELDS_WITH_JOB_VARIABLES: Final = frozenset({"shell", "argv", "args", "env", *_HOOK_FIELDS})
 _SCRIPT_LOCATIONS: Final = frozenset({("shell",), *((hook, "shell") for hook in _HOOK_FIELDS)})
 
@@ -125,7 +127,8 @@ class JobRenderer:
         if "temporary" in self.job:
             files = _flatten([self._outputs[text] for text in self.job["temporary"]])
             rendered["temporary"] = [file.text if isinstance(file, FilePattern) else file for file in files]
-        self.context = {**self.context, **variables, "resources": {"cpus": _count_cpus(rendered.get("resources"))}}
+        cpus = min(_count_cpus(rendered.get("resources")), self.context.get(CAPACITY_KEY, {}).get("cpus", math.inf))
+        self.context = {**self.context, **variables, "resources": {"cpus": cpus}}
         return {
             name: rendered[name] if name in rendered else self._render_command_field(value, (name,))
             for name, value in self.job.items()

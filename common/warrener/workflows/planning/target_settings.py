@@ -50,6 +50,8 @@ class TargetJobSettings(NamedTuple):
     """The reason why the target rejects the job, if it does."""
     config: Mapping[str, Json] = {}
     """The settings for the target's plug-in."""
+    capacity: Mapping[str, int] = {}
+    """The resources of the user's own machine, if the job runs there. Larger requests are reduced to them."""
 
 
 def parse_target_settings(stored: Mapping[str, Json]) -> TargetJobSettings:
@@ -73,8 +75,15 @@ def apply_target_settings(
     if "gpu" in body.get("target_options", ()) and not resources.get("gpus"):
         message = "a GPU type is set, but no GPUs are requested; add `gpus` to `resources`"
         problems.append(ValidationProblem((*path, "target_options", "gpu"), message))
+    reduced = {name: amount for name, amount in settings.capacity.items() if (resources.get(name) or 0) > amount}
+    if reduced:
+        changes = (
+            f"{name} from {_format_amount(name, resources[name])} to {_format_amount(name, amount)}"
+            for name, amount in reduced.items()
+        )
+        result["notice"] = f"reduced {' and '.join(changes)}, because no more is available on this machine"
     if resources:
-        result["resources"] = resources
+        result["resources"] = resources | reduced
     setup: dict[str, Json] = {
         name: list(lines) for name, lines in (("init", settings.init), ("modules", settings.modules)) if lines
     }

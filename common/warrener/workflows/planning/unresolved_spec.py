@@ -32,7 +32,7 @@ from warrener.core.validation_messages import (
     to_source_path,
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
-from warrener.workflows.planning.job_templates import JobRenderer
+from warrener.workflows.planning.job_templates import CAPACITY_KEY, JobRenderer
 from warrener.workflows.planning.map_items import bind_item
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
@@ -193,6 +193,7 @@ def resolve_spec(
     problems: list[ValidationProblem] = []
     context = build_context(unresolved_spec, results, item)
     context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}
+    context[CAPACITY_KEY] = unresolved_spec.get("target_settings", {}).get("capacity", {})
     spec = render_spec(kind, unresolved_spec["template"], context, path, problems, eval_budget=eval_budget)
     body = {} if problems else validate_spec(kind, spec, path, problems)
     if "target_settings" in unresolved_spec and not problems:

@@ -26,7 +26,7 @@ _ALLOWED_FIELDS: Mapping[str, frozenset[str]] = {
     TaskKind.ENV: frozenset({"container", "target", "init", "config", "pinned", "pinned_digest"}),
     TaskKind.JOB: DIRECTORY_FIELDS | {
         "argv", "shell", "before", "after", "env", "secrets", "environment", "files", "resources", "inputs", "produced",
-        "outputs", "temporary", "file_layout", "target", "setup", "code",
+        "outputs", "temporary", "file_layout", "target", "setup", "code", "notice",
     },
 }  # fmt: skip
 _ADVICE = {

@@ -665,6 +665,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """The target to run on, such as a cluster. The default is any job worker that does not serve a named target."""
     target_options: BatchOptions = Field(default={})
     """Options for the target's batch system. The targets file lists the allowed values."""
+    notice: SkipJsonSchema[str] = ""
+    """A warning from the planner, which the worker adds to the job's log and to its result."""
     setup: SkipJsonSchema[TargetSetupSpec | None] = None
     code: SkipJsonSchema[DigestText | None] = None
     """The digest of the workflow's code package."""

@@ -28,6 +28,7 @@ from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
+from warrener.core import system
 from warrener.core.errors import (
     InvalidRequestError,
     InvalidSettingsError,
@@ -52,6 +53,7 @@ from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.sockets import MAX_PATH_BYTES
 from warrener.runtime.ui_address import find_ui_url
+from warrener.scheduling.placement.resources import MIB
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import keep_reserve
 from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name
@@ -465,8 +467,12 @@ async def _open_database(settings: Settings) -> AsyncIterator[Store]:
             hint = f"To start afresh, without the earlier runs and the cache, delete {settings.state}"
             raise InvalidSettingsError(f"{str(error).rstrip('.')}. {hint}") from error
         # The user's own batch system decides what the user may request there.
-        if await store.read(lambda tx: tx.targets.get_latest()) is None:
-            await store.transact(lambda tx: tx.targets.set_default({"allow_any_options": True}, datetime.now(UTC)))
+        defaults: dict[str, object] = {"allow_any_options": True}
+        if settings.has_memory_broker:
+            cpus, memory = settings.cpus or system.count_cpus(), settings.memory or system.get_memory_limit_bytes()
+            defaults["local_capacity"] = {"cpus": cpus, "memory": max(1, memory // MIB) * MIB}
+        if await store.read(lambda tx: tx.targets.get_default()) != defaults:
+            await store.transact(lambda tx: tx.targets.set_default(defaults, datetime.now(UTC)))
         yield store
 
 
