@@ -49,7 +49,7 @@ def _get_app() -> Any:
 
 
 class _InProcessConnection(BlockingGatewayConnection):
-    has_api_token = False
+    token = ""
 
     def __init__(self, events_harness: EventsHarness) -> None:
         self._harness, self._session = events_harness, None

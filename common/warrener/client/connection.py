@@ -39,9 +39,14 @@ class GatewayConnection(ABC):
         return self._session is not None and self._session.is_embedded
 
     @property
+    def token(self) -> str:
+        """The token that the user has configured, if any."""
+        return self._configured_address.token
+
+    @property
     def has_api_token(self) -> bool:
         """Whether the client authenticates as a user, and not as the built-in administrator."""
-        return is_api_token(self._configured_address.token)
+        return is_api_token(self.token)
 
     def expect_workflow(self, *, submits: bool = False) -> None:
         """Prepare for sending a workflow, which creates a project if there is no server.

@@ -19,6 +19,7 @@ from warrener.api.links import API_PREFIX, is_path_segment
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import ITEM_NAME_PATTERN
 from warrener.core.json_utils import Json, dump_json_unicode
+from warrener.core.users import contains_token
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunRequest
@@ -203,7 +204,11 @@ def _dump_json(value: Json, label: str) -> str:
 
 def _encode_body(text: str) -> bytes:
     """Encode JSON text as UTF-8. A lone surrogate is escaped, so that the gateway's error can name its location."""
-    return text.encode(errors="backslashreplace")
+    body = text.encode(errors="backslashreplace")
+    if contains_token(body):
+        problem = "the workflow or a value contains a Warrener token, which every member of the project could read"
+        raise InvalidWorkflowError([f"{problem}; store it as a secret, and write secret://NAME instead"])
+    return body
 
 
 def encode_json_body(value: Json) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from enum import StrEnum
 
 from warrener.core.ids import is_valid_name
@@ -12,6 +13,8 @@ BUILT_IN_USER = "local"
 OWNER_SEPARATOR = "--"
 """Joins the name of a service account and that of one of its own users, as in `portal--ada`. No user name has it."""
 API_TOKEN_PREFIX = "wrn_"  # noqa: S105 - it is public, so that secret scanners can recognize tokens
+_API_TOKEN_PATTERN = re.compile(API_TOKEN_PREFIX.encode() + rb"[0-9a-f]{48}")
+_MIN_DISTINCTIVE_CHARS = 16
 DEFAULT_TOKEN_LIFETIME = "30d"  # noqa: S105 - a duration
 USER_NAME_RULE = f"a user name has up to 64 lowercase letters, digits and single hyphens, and is not `{BUILT_IN_USER}`"
 MAX_TOKENS_PER_USER = 200
@@ -45,6 +48,12 @@ class MemberKind(StrEnum):
 def is_user_name(text: str) -> bool:
     """Return whether a user may have this name."""
     return is_valid_name(text) and OWNER_SEPARATOR not in text and text != BUILT_IN_USER
+
+
+def contains_token(data: bytes, own_token: str = "") -> bool:
+    """Return whether some data contains an API token, or `own_token`, which may be a shared one without a prefix."""
+    has_own_token = len(own_token) >= _MIN_DISTINCTIVE_CHARS and own_token.encode() in data
+    return has_own_token or _API_TOKEN_PATTERN.search(data) is not None
 
 
 def is_api_token(token: str) -> bool:

@@ -26,6 +26,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from warrener.core.errors import InvalidRequestError
+from warrener.core.users import contains_token
 from warrener.fs.safe_io import open_regular_file, read_bytes
 
 GIT_PREFIX = "git+"
@@ -243,6 +244,16 @@ def list_package_files(content: bytes) -> list[PackageFile]:
         offset += header.size + -header.size % _TAR_BLOCK_BYTES
     _validate_directories(files)
     return [*files.values()]
+
+
+def check_upload(content: bytes, own_token: str = "") -> None:
+    """Raise `InvalidRequestError` if a package is invalid, or if one of its files contains a Warrener token."""
+    for file in list_package_files(content):
+        if contains_token(bytes(file.content), own_token):
+            raise InvalidRequestError(
+                f"{file.name} contains a Warrener token, which every member of the project could read after an upload; "
+                f"move the file out of the directory, or {_IGNORE_HINT}"
+            )
 
 
 def _validate_directories(names: Collection[str]) -> None:

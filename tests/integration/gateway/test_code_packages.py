@@ -16,7 +16,7 @@ from tests.support.gateway import TOKEN, WORKFLOW, make_http_client, make_settin
 from tests.support.sampling import sample
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidRequestError, TaskFailedError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, TaskFailedError
 from warrener.db.backup import back_up_store, restore_store
 from warrener.db.base import Store
 from warrener.db.store import open_store
@@ -113,3 +113,15 @@ async def test_worker_verifies_cached_package_and_rejects_symlinks_in_run_direct
         with pytest.raises(TaskFailedError, match=description):
             await CodePackageFetcher(tmp_path, settings.gateway_url).install(package.digest, given, print, run)
     assert not (tmp_path / "data").exists()
+
+
+async def test_no_file_with_a_token_is_uploaded(directory: Path, tmp_path: Path) -> None:
+    api_token = "wrn_" + "0a" * 24
+    async with run_gateway(make_settings(tmp_path, token=TOKEN)) as client:
+        for token in (api_token, TOKEN):
+            (directory / "lib/notes").write_text(f"export WARRENER_TOKEN={token}\n")
+            with pytest.raises(InvalidRequestError, match="lib/notes contains a Warrener token"):
+                await client.prepare(WORKFLOW, code=directory)
+        for send in (client.submit, client.deploy):
+            with pytest.raises(InvalidWorkflowError, match="contains a Warrener token"):
+                await send({"workflow": "w", "tasks": {"a": {"argv": ["echo", api_token]}}})

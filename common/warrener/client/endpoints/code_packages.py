@@ -15,7 +15,14 @@ from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import as_dict, build_path, is_python_workflow, load_definition
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
-from warrener.fs.code_package import GIT_PREFIX, PACKAGE_CHUNK_BYTES, CodePackage, build_package, checkout_git_source
+from warrener.fs.code_package import (
+    GIT_PREFIX,
+    PACKAGE_CHUNK_BYTES,
+    CodePackage,
+    build_package,
+    check_upload,
+    checkout_git_source,
+)
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
@@ -78,6 +85,7 @@ class CodePackageApi(ClientApiBase):
 
     async def upload_package(self, package: CodePackage, *, project: str | None = None) -> None:
         """Upload a code package to a project. Only the chunks that the project does not have yet are sent."""
+        check_upload(package.content, self._connection.token)
         path, content = build_path("code-packages", package.digest), memoryview(package.content)
         chunks = [content[start : start + PACKAGE_CHUNK_BYTES] for start in range(0, len(content), PACKAGE_CHUNK_BYTES)]
         digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]

@@ -21,7 +21,7 @@ from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import CodePackageRow
-from warrener.fs.code_package import MAX_PACKAGE_CHUNKS, list_package_files
+from warrener.fs.code_package import MAX_PACKAGE_CHUNKS, check_upload
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -153,4 +153,4 @@ def _verify_package(package: str, chunks: Sequence[bytes]) -> None:
         raise InvalidRequestError(
             "the SHA-256 digest of these chunks does not match the code package; list all chunks in the correct order"
         )
-    list_package_files(content)
+    check_upload(content)
