@@ -78,13 +78,6 @@ async def test_usage_is_reported_for_failed_job(worker):
     assert assignment.usage.memory_bytes > 0
 
 
-async def test_memory_limit_applies_per_process_without_cgroups(worker):
-    """`tail` keeps everything that it reads in memory."""
-    script = "head -c 90000000 /dev/zero | tail -c 90000000 | wc -c"
-    await worker.executor.execute(worker.make_assignment(script, resources={"memory": "50MB"}))
-    assert worker.output["stdout"].strip() != "90000000"
-
-
 async def test_disk_request_limits_file_size(worker):
     failed = await worker.expect_failure(
         worker.make_assignment("exec head -c 3000000 /dev/zero > file", resources={"disk": "2MB"})

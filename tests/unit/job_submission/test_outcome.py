@@ -70,7 +70,7 @@ def test_output_is_read_from_output_file(tmp_path):
         ),
         (JobFinished(-15, 1.0, stop_reason="cancelled"), FailureCause.CANCELLED, "stopped: cancelled"),
         (JobFinished(127, 0.0, error="the command x cannot be started"), FailureCause.ERROR, "the command x cannot"),
-        (JobLost("the runner died"), FailureCause.ERROR, "the runner died"),
+        (JobLost("it cannot start", can_requeue=False), FailureCause.ERROR, "it cannot start"),
     ],
 )
 def test_failure_message_has_cause_and_last_log_lines(tmp_path, ended, cause, args):

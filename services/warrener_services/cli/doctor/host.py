@@ -307,7 +307,7 @@ def evaluate_cgroups(groups: CgroupManager | None) -> DoctorFinding:
     """Return a finding that describes which job resources are enforced with cgroups."""
     if groups is None:
         message = (
-            "no cgroup: `memory` limits each process of a job separately, and `disk` each file; `cpus` and "
+            "no cgroup: `memory` is enforced by sampling, and `disk` for each file; `cpus` and "
             "`gpus` are counted, but not enforced. See docs/operating/resources.md to change this"
         )
         return skipped("resources", message)

@@ -208,7 +208,7 @@ def test_world_or_group_readable_keys_and_secrets_are_reported(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("groups", "expected_status", "description"),
     [
-        (None, DoctorCheckStatus.SKIPPED, "`memory` limits each process of a job separately"),
+        (None, DoctorCheckStatus.SKIPPED, "`memory` is enforced by sampling"),
         (
             CgroupManager({"memory": Path("/m"), "cpu": Path("/c")}, 1),
             DoctorCheckStatus.OK,
