@@ -116,8 +116,8 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
     if spec.checkpoint is not None:
         task_env[CHECKPOINT_ENV_VAR] = str(directory / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
-    commands = {}
-    for step, command in (("before", spec.before), ("main", spec), ("after", spec.after)):
+    commands, after = {}, spec.after
+    for step, command in (("before", spec.before), ("main", spec), ("after", after)):
         if command is not None:
             argv, script_env = hide_script(command.argv, f"WARRENER_{step.upper()}_SCRIPT")
             commands[step] = _wrap_command(spec, argv)
@@ -140,7 +140,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         },
         timeout_s=dispatch.timeout_s,
         before=BeforeCommand(commands["before"], spec.before.skip_exit) if spec.before else None,
-        after=spec.after and AfterCommand(commands["after"], spec.after.timeout.total_seconds(), spec.after.always),
+        after=AfterCommand(commands["after"], after.timeout.total_seconds(), after.always) if after else None,
         checkpoint=_build_checkpoint_config(spec),
         resources=spec.resources.to_resources(),
         options=spec.target_options,
