@@ -81,6 +81,11 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile("warrener")
 
 
+def pytest_collection() -> None:
+    """Pause the garbage collector, because nearly everything that the collection creates stays alive."""
+    gc.disable()
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Interleave CPU-bound test files with those that wait for servers, so that parallel runs use few cores well."""
     files: dict[bool, dict[Path, float]] = {True: {}, False: {}}
@@ -97,6 +102,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Freeze existing objects, so that the garbage collector does not rescan all modules and thousands of tests."""
     gc.freeze()
+    gc.enable()
     gc.set_threshold(20_000, 20, 20)  # With the default, the collector runs after every 700 allocations.
 
 
