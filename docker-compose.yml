@@ -58,7 +58,7 @@ x-worker: &worker
   <<: *service
   networks: {services: *scraped}
   depends_on:
-    broker: {condition: service_healthy}
+    scheduler-1: {condition: service_healthy} # Workers would log warnings until a scheduler has declared their exchange.
   # Jobs and environment builds need more memory and processes, and execute files in /tmp.
   mem_limit: 1g
   pids_limit: 1024
@@ -290,8 +290,12 @@ services:
     working_dir: /examples
     volumes: ["./examples:/examples:ro", "secrets-cli:/run/secrets:ro"]
     healthcheck: {<<: *healthcheck, test: [CMD, "true"]}
-    depends_on:
+    depends_on: # It starts last, so that its message ends the log.
       gateway: {condition: service_healthy}
+      gossip: {condition: service_healthy}
+      env-setup-2: {condition: service_healthy}
+      data-staging-2: {condition: service_healthy}
+      job-submission-2: {condition: service_healthy}
 
   # Submits runs over AMQP and checks their results. It mounts the site volume, where the jobs record each start.
   orchestrator:
