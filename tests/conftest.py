@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import pytest
 import structlog
 from hypothesis import settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support import sampling
 from tests.support.isolation import IsolationError, forbid_new_files, isolate_process
@@ -33,6 +34,7 @@ from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
 from tests.support.slurm import get_shared_slurm
 from tests.support.ssh import get_shared_sshd
+from tests.support.statement_cache import share_compiled_statements
 from warrener.core.task_kinds import TaskKind
 
 if TYPE_CHECKING:
@@ -79,6 +81,10 @@ def pytest_configure(config: pytest.Config) -> None:
     # Disable the deadline: the benchmarks measure speed, and a busy machine must not fail a property test.
     settings.register_profile("warrener", deadline=None, database=None, max_examples=sampling.case_count(100))
     settings.load_profile("warrener")
+    if sampling.is_lower_tier:
+        # Hypothesis would parse every module of the checkout in search of constants. It has no setting for this.
+        providers.is_local_module_file = lambda _: False
+    share_compiled_statements()
 
 
 def pytest_collection() -> None:
@@ -205,7 +211,7 @@ def postgresql() -> Iterator[PostgreSQLServer]:
     """Provide one PostgreSQL server for all tests."""
     # PostgreSQL does not run as root, and only the current user can enter pytest's temporary directory.
     with tempfile.TemporaryDirectory(prefix="warrener-postgresql-") as directory:
-        server = PostgreSQLServer(Path(directory))
+        server = PostgreSQLServer(Path(directory), fsync=False)
         try:
             server.start()
             yield server

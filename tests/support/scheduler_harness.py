@@ -14,10 +14,11 @@ from weakref import finalize
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from sqlalchemy import Connection, Dialect, create_engine
+from sqlalchemy import Connection
 from sqlalchemy import Engine as SqlEngine
 from sqlalchemy.pool import StaticPool
 
+from tests.support.statement_cache import create_engine
 from tests.support.stored_plans import forget_definitions
 from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.topology import INBOX_EXCHANGE, get_report_queue
@@ -86,19 +87,16 @@ def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("this coroutine waits")
 
 
-_DIALECTS: dict[str, Dialect] = {}
-_STATEMENTS: dict[Any, Any] = {}
-"""A cache of compiled statements for all databases of this process. Compiling takes longer than most tests."""
-
-
 def memory_engine() -> SqlEngine:
     """Create an empty in-memory SQLite database."""
     engine = create_engine(
-        "sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False}, hide_parameters=True
+        "sqlite://",
+        poolclass=StaticPool,
+        connect_args={"check_same_thread": False, "cached_statements": 256},
+        hide_parameters=True,
     )
     configure_connections(engine)
-    engine.dialect = _DIALECTS.setdefault("sqlite", engine.dialect)
-    return engine.execution_options(compiled_cache=_STATEMENTS)
+    return engine
 
 
 @contextmanager

@@ -2,21 +2,44 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from tests.support.databases import POSTGRESQL, SHARDS, StoreFactory, open_database
+from tests.support.servers.external import POSTGRESQL_URL
+from tests.support.servers.postgresql import PostgreSQLServer
 from warrener.db.base import Store
 
+_DELETE_ALL_ROWS = """
+SET session_replication_role = replica;  -- Ignore foreign keys.
+DO $$ DECLARE name text; BEGIN
+  FOR name IN SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename NOT LIKE '%version' LOOP
+    EXECUTE format('DELETE FROM %I', name);
+  END LOOP;
+END $$;
+SELECT setval(oid, 1, false) FROM pg_class WHERE relkind = 'S'
+"""
 
-@pytest.fixture(params=["sqlite", "in memory", "simulated", POSTGRESQL])
+
+@pytest.fixture(scope="session")
+def reused_database(postgresql: PostgreSQLServer) -> str:
+    """Provide a database that keeps its tables between tests, because creating them takes longer than most tests."""
+    return postgresql.create_database("reused")
+
+
+@pytest.fixture(params=["sqlite", POSTGRESQL])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """Provide the name or URL of an empty database, in the form that `open_database` accepts."""
-    if request.param == "postgresql":
-        return str(request.getfixturevalue("postgresql_url"))
-    return f"sqlite:///{tmp_path / 'store.db'}" if request.param == "sqlite" else request.param
+    """Provide the name or URL of a database without rows, in the form that `open_database` accepts."""
+    if request.param != "postgresql":
+        return f"sqlite:///{tmp_path / 'store.db'}" if request.param == "sqlite" else request.param
+    if os.environ.get(POSTGRESQL_URL) or request.node.get_closest_marker("new_database"):
+        return request.getfixturevalue("postgresql_url")
+    url = request.getfixturevalue("reused_database")
+    request.getfixturevalue("postgresql").sql(_DELETE_ALL_ROWS, "reused")
+    return url
 
 
 @pytest.fixture

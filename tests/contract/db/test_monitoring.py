@@ -25,7 +25,7 @@ from warrener.db.rows.tasks import EndedAttemptRow
 from warrener.db.tables import maps, run_annotations
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 
-pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
+pytestmark = [pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True), pytest.mark.new_database]
 FAILED, SUCCEEDED = TaskState.FAILED, TaskState.SUCCEEDED
 
 

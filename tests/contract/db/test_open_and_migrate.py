@@ -23,7 +23,7 @@ from warrener.db.rows.logs_and_messages import DeadLetterRow, StaleReportRow
 from warrener.db.store import open_store
 from warrener.db.tables import installation, metadata, shards
 
-pytestmark = pytest.mark.alembic
+pytestmark = [pytest.mark.alembic, pytest.mark.new_database]
 
 
 @pytest.mark.postgresql

@@ -26,7 +26,7 @@ from warrener.db.rows.tasks import TaskFilter
 from warrener_services.gateway.queries import datasets
 from warrener_services.gateway.queries.runs import get_task
 
-pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
+pytestmark = [pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True), pytest.mark.new_database]
 Queries = Mapping[object, Callable[[Transaction], object]]
 
 _ROWS_READ = (

@@ -14,6 +14,8 @@ from warrener.db.base import Store
 from warrener.db.queries.runs import _build_select_accepted, _build_select_filtered, _list_candidate_indexes
 from warrener.db.rows.runs import RunFilter
 
+pytestmark = pytest.mark.new_database
+
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_runs_are_read_in_creation_order_from_an_index(store: Store) -> None:

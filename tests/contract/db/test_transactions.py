@@ -20,6 +20,9 @@ from warrener.db.rows.runs import RunFilter
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.store import open_store
 
+on_every_driver = pytest.mark.parametrize("url", ["sqlite", "in memory", "simulated", POSTGRESQL], indirect=True)
+"""The two stores for tests run SQLite's queries, and differ from it only in their transactions."""
+
 
 # The simulated store is omitted because it has its own clock.
 @pytest.mark.parametrize("url", ["sqlite", "in memory", POSTGRESQL], indirect=True)
@@ -27,6 +30,7 @@ async def test_store_returns_current_time(store: Store) -> None:
     assert abs(await store.now() - datetime.now(UTC)) < timedelta(minutes=1)
 
 
+@on_every_driver
 async def test_exception_rolls_back_transaction(store: Store) -> None:
     row = make_run_row()
 
@@ -40,6 +44,7 @@ async def test_exception_rolls_back_transaction(store: Store) -> None:
     assert await store.transact(lambda tx: 5) == 5
 
 
+@on_every_driver
 async def test_changes_are_written_only_with_current_shard_epochs(store: Store) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
     await store.transact(lambda tx: tx.write(ChangeSet(epochs=epochs, runs=RunChanges(new=[make_run_row("a")]))))
@@ -56,6 +61,7 @@ def run_added(key: str) -> Callable[[Transaction], tuple[int, ChangeSet]]:
     return lambda tx: (len(tx.runs.list(RunFilter())), ChangeSet(runs=RunChanges(new=[make_run_row(key)])))
 
 
+@on_every_driver
 async def test_each_apply_reads_writes_of_previous_ones(store: Store) -> None:
     assert await asyncio.gather(*(store.apply(run_added(key)) for key in "abcde")) == [0, 1, 2, 3, 4]
 
@@ -68,6 +74,7 @@ async def test_writes_that_depend_on_failed_apply_are_rolled_back(store: Store) 
     assert await store.apply(run_added("b")) == 1
 
 
+@on_every_driver
 async def test_repeatedly_cancelled_transaction_releases_its_connection(store_factory: StoreFactory, url: str) -> None:
     """At whatever point a transaction is cancelled, its connection is free when the asyncio task has finished."""
     store = store_factory()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 import itertools
 import os
 import pwd
@@ -9,6 +11,7 @@ import re
 import shutil
 import signal
 import subprocess
+from base64 import b64encode
 from pathlib import Path
 
 from tests.support.servers.process import (
@@ -34,8 +37,9 @@ class PostgreSQLServer:
     `postgres` (or `nobody`), who must be able to reach it.
     """
 
-    def __init__(self, directory: Path, location: NetworkLocation = LOOPBACK) -> None:
-        self.directory, self.location = directory, location
+    def __init__(self, directory: Path, location: NetworkLocation = LOOPBACK, *, fsync: bool = True) -> None:
+        """Prepare a server. Without `fsync` it is faster, and its data still survives `kill`."""
+        self.directory, self.location, self._fsync = directory, location, fsync
         self.port = find_free_port()
         self._user = _get_unprivileged_user()
         self._server: ManagedProcess | None = None
@@ -55,6 +59,7 @@ class PostgreSQLServer:
         command = [
             _find_binary("postgres"), "-D", self._data, "-h", self.location.address, "-p", str(self.port),
             "-c", "unix_socket_directories=", "-c", "max_connections=200", "-c", "log_min_messages=warning",
+            "-c", f"fsync={self._fsync}",
         ]  # fmt: skip
         log = self.directory / "postgresql.log"
         self._server = ManagedProcess.start(
@@ -143,7 +148,7 @@ class PostgreSQLServer:
     def _init_data_dir(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
         password = self.directory / "password"
-        password.write_text(PASSWORD + "\n")
+        password.write_text(_hash_password() + "\n")
         if self._user is not None:
             shutil.chown(self.directory, self._user)
             shutil.chown(password, self._user)
@@ -205,6 +210,15 @@ def _find_binary(name: str) -> Path:
 def _parse_version(directory: Path) -> int:
     number = re.match(r"\d+", directory.parent.name)
     return int(number.group()) if number else 0
+
+
+def _hash_password() -> str:
+    """Return a SCRAM verifier (RFC 5803) with one iteration. asyncpg computes the usual 4,096 slowly at every login."""
+    salt = b"salt"
+    salted = hashlib.pbkdf2_hmac("sha256", PASSWORD.encode(), salt, 1)
+    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    server_key = hmac.digest(salted, b"Server Key", "sha256")
+    return (b"SCRAM-SHA-256$1:%b$%b:%b" % tuple(map(b64encode, (salt, stored_key, server_key)))).decode()
 
 
 def _get_unprivileged_user() -> str | None:

@@ -33,7 +33,6 @@ PASSWORD = "rabbits"
 # Debian's wrapper scripts on the PATH insist on a fixed user and directory.
 _SEARCH_DIRS = [Path("/usr/lib/rabbitmq/bin")]
 _PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
-_VHOSTS_AT_A_TIME = 8
 _IN_TREE = Path("/srv")
 _ENTER = """
 mount --rbind /dev "$1/dev" && mount --rbind /proc "$1/proc" && mount --bind "$2" "$1/srv" && cd / || exit 1
@@ -87,7 +86,6 @@ class RabbitMQNode:
         self._node: ManagedProcess | None = None
         self._epmd: ManagedProcess | None = None
         self._vhosts_made = 0
-        self._vhosts_left: list[str] = []
 
     @property
     def url(self) -> str:
@@ -148,27 +146,38 @@ class RabbitMQNode:
         env = {**os.environ, **self._environment()}
         return run_command(command, description=f"rabbitmqctl {' '.join(args)}", env=env, cwd=self.directory)
 
+    def _evaluate(self, expressions: str) -> None:
+        """Evaluate Erlang expressions on this node. Unlike rabbitmqctl, `erl_call` starts no Erlang VM of its own."""
+        program = find_program("erl_call", package="erlang-base")
+        address = f"{self.location.address}:{self._dist_port}"
+        command = self.location.wrap_command([program, "-address", address, "-r", "-e"])
+        done = subprocess.run(
+            command,
+            input=f"{expressions}\n",
+            env=os.environ | {"HOME": str(self.directory)},
+            capture_output=True,
+            text=True,
+            timeout=180,
+            check=False,
+        )
+        if not done.stdout.startswith("{ok,"):
+            raise ServerError(f"RabbitMQ could not evaluate {expressions}: {done.stdout}{done.stderr}")
+
     def create_vhost(self) -> str:
-        """Return the URL of an empty virtual host. They are created in batches, because rabbitmqctl is slow."""
-        if not self._vhosts_left:
-            first = self._vhosts_made
-            self._vhosts_made += _VHOSTS_AT_A_TIME
-            names = [f"t{number}" for number in range(first, self._vhosts_made)]
-            listed = ",".join(f'<<"{name}">>' for name in names)
-            self.ctl(
-                "eval",
-                f'[begin rabbit_vhost:add(V, <<"tests">>), rabbit_auth_backend_internal:set_permissions('
-                f'<<"{USER}">>, V, <<".*">>, <<".*">>, <<".*">>, <<"tests">>) end || V <- [{listed}]].',
-            )
-            self._vhosts_left = names[::-1]
-        return self.url + self._vhosts_left.pop()
+        """Return the URL of an empty virtual host."""
+        self._vhosts_made += 1
+        name = f"t{self._vhosts_made}"
+        self._evaluate(
+            f'rabbit_vhost:add(<<"{name}">>, <<"tests">>), rabbit_auth_backend_internal:set_permissions('
+            f'<<"{USER}">>, <<"{name}">>, <<".*">>, <<".*">>, <<".*">>, <<"tests">>).'
+        )
+        return self.url + name
 
     def add_user(self, url: str, name: str, *, configure: str, write: str, read: str) -> str:
         """Create a user with these permissions in the virtual host of `url`, and return the URL for that user."""
         vhost = url.rpartition("/")[2] or "/"
         allowed = ", ".join(f'<<"{item}">>'.replace("\\", "\\\\") for item in (configure, write, read))
-        self.ctl(
-            "eval",
+        self._evaluate(
             f'begin rabbit_auth_backend_internal:add_user(<<"{name}">>, <<"{PASSWORD}">>, <<"tests">>),'
             f' rabbit_auth_backend_internal:set_permissions(<<"{name}">>, <<"{vhost}">>, {allowed}, <<"tests">>) end.',
         )
@@ -179,12 +188,12 @@ class RabbitMQNode:
         """Import definitions in JSON. Delete their users on exit, because all virtual hosts share the user names."""
         (self.directory / "definitions.json").write_text(definitions)
         read = f'{{ok, Text}} = file:read_file("{self._home}/definitions.json")'
-        self.ctl("eval", f"{read}, ok = rabbit_definitions:import_raw(Text).")  # `import_definitions` may not wait.
+        self._evaluate(f"{read}, ok = rabbit_definitions:import_raw(Text).")  # `import_definitions` may not wait.
         try:
             yield
         finally:
             names = ",".join(f'<<"{user["name"]}">>' for user in json.loads(definitions)["users"])
-            self.ctl("eval", f'[rabbit_auth_backend_internal:delete_user(U, <<"tests">>) || U <- [{names}]].')
+            self._evaluate(f'[rabbit_auth_backend_internal:delete_user(U, <<"tests">>) || U <- [{names}]].')
 
     def _get_process(self) -> ManagedProcess:
         if self._node is None:
