@@ -214,6 +214,13 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import the directories that belong to a higher tier."""
+    tier = Tier[config.getoption("tier").upper()]
+    higher = {name for each in REQUIREMENTS.values() if each.tier > tier for name in each.directories}
+    return (collection_path.name in higher and collection_path.parent == _TESTS) or None
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Add the markers that the test's fixtures and directory imply. This hook runs before `-m` selects tests."""
     fixtures = set(getattr(item, "fixturenames", ()))

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.support.sampling import case_count
 from warrener.db.change_writer import format_number_array, format_text_array
 
 pytestmark = pytest.mark.postgresql
@@ -24,7 +25,7 @@ async def read(url: str, kind: str, text: str) -> list[object]:
         await connection.close()
 
 
-@settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=case_count(60), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(values=st.lists(st.none() | _STORABLE_TEXT | _ODD, min_size=1, max_size=12))
 async def test_text_array_round_trips(postgresql_url: str, values: list[str | None]) -> None:
     assert await read(postgresql_url, "text", format_text_array(values)) == values

@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+import pytest
 import typer
 
 import warrener
@@ -54,6 +55,7 @@ def list_undocumented(site: Path) -> list[str]:
     return [f"{page}: {name}" for page, names in expected.items() for name in names if name not in pages[page]]
 
 
+@pytest.mark.slow
 def test_site_builds_without_warnings_and_is_complete(tmp_path: Path) -> None:
     """One test makes all of these checks, because the build is expensive."""
     command = [sys.executable, "-m", "sphinx", "--quiet", "--fail-on-warning", DOCS, tmp_path]

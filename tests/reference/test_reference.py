@@ -7,7 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-_SAMPLE_SIZE = 50
+from tests.support.sampling import case_count
+
+_SAMPLE_SIZE = case_count(50)
 
 
 def run_python(*arguments: object) -> subprocess.CompletedProcess[str]:

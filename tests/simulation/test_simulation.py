@@ -16,8 +16,9 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.mutations import MUTATIONS
+from tests.support.sampling import case_count
 
-SEEDS = int(os.environ.get("SIMULATIONS", "4"))
+SEEDS = int(os.environ.get("SIMULATIONS") or case_count(6))
 FIRST = int(os.environ.get("FIRST_SEED", "0"))
 MUTATION_SEEDS = 400
 _MEASURE = "COVERAGE_PROCESS_START"

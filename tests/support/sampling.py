@@ -21,8 +21,8 @@ is_lower_tier = False
 
 
 def case_count(full: int) -> int:
-    """Return how many random cases an expensive property test tries: `full`, or a third of it in the lower tiers."""
-    return math.ceil(full / 3) if is_lower_tier and not RUN_ALL else full
+    """Return how many random cases an expensive property test tries: `full`, or a fifth of it in the lower tiers."""
+    return math.ceil(full / 5) if is_lower_tier and not RUN_ALL else full
 
 
 def sample(values: Collection[T], number: int) -> list[T]:

@@ -63,8 +63,9 @@ def modules() -> Iterator[ModuleType]:
 
 def uses_in(module: ModuleType) -> Iterator[PatternUse]:
     assert module.__file__
-    tree = ast.parse(Path(module.__file__).read_text(encoding="utf-8"))
-    nodes = list(ast.walk(tree))
+    source = Path(module.__file__).read_text(encoding="utf-8")
+    may_use_patterns = "import re\n" in source or "pattern=" in source or any(patterns_in(tuple(vars(module).values())))
+    nodes = list(ast.walk(ast.parse(source))) if may_use_patterns else []
     searches = [node for node in nodes if isinstance(node, ast.Attribute) and node.attr in SEARCHES]
     called = {(ast.unparse(node.value), node.attr) for node in searches}
     for name, value in vars(module).items():
@@ -100,11 +101,14 @@ def uses_by(call: ast.Call, module: ModuleType) -> Iterator[PatternUse]:
             yield PatternUse(place, re.compile(value), "search")
 
 
-USES = list({(use.pattern, use.method): use for module in modules() for use in uses_in(module)}.values())
+@pytest.fixture(scope="module")
+def uses() -> list[PatternUse]:
+    """Provide all patterns. They are not parameters, because every test process would then search for them."""
+    return list({(use.pattern, use.method): use for module in modules() for use in uses_in(module)}.values())
 
 
-def test_patterns_in_code_are_discovered() -> None:
-    places = {use.place.partition(":")[0] for use in USES}
+def test_patterns_in_code_are_discovered(uses: list[PatternUse]) -> None:
+    places = {use.place.partition(":")[0] for use in uses}
 
     assert {
         "warrener.core.control_characters._ESCAPE_SEQUENCES",
@@ -112,17 +116,16 @@ def test_patterns_in_code_are_discovered() -> None:
         "warrener.messages.base",
         "warrener_plugins.importers.base",
     } <= places
-    assert len(USES) > 40
+    assert len(uses) > 40
 
 
-@pytest.mark.parametrize("use", USES, ids=lambda use: f"{use.place}-{use.method}")
-def test_four_times_the_input_takes_at_most_six_times_as_long(use: PatternUse) -> None:
-    assert not [piece for piece in PIECES if grows(use, piece)]
+def test_four_times_the_input_takes_at_most_six_times_as_long(uses: list[PatternUse]) -> None:
+    assert not [(use.place, use.method, piece) for use in uses for piece in PIECES if grows(use, piece)]
 
 
-def test_no_pattern_uses_possessive_or_atomic_groups() -> None:
+def test_no_pattern_uses_possessive_or_atomic_groups(uses: list[PatternUse]) -> None:
     """Python versions before 3.11.5, such as the one in Debian 12, match these groups incorrectly."""
-    assert not [use.place for use in USES if re.search(r"\)([*+?]|\{[0-9,]+\})\+|\(\?>", str(use.pattern.pattern))]
+    assert not [use.place for use in uses if re.search(r"\)([*+?]|\{[0-9,]+\})\+|\(\?>", str(use.pattern.pattern))]
 
 
 def grows(use: PatternUse, piece: str) -> bool:

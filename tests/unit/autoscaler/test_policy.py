@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sampling import case_count
 from warrener_plugins.autoscaler.policy import (
     ScalingDecision,
     ScalingGroupLoad,
@@ -186,7 +187,7 @@ def test_group_size_stabilizes_under_periodic_load(rule: ScalingPolicy, cycle: l
     assert group.changes[changes:] == []
 
 
-@settings(max_examples=25)
+@settings(max_examples=case_count(25))
 @given(
     load=st.floats(1, 40), mean_s=st.floats(0.5, 20), slots=st.integers(1, 4), clear_backlog_within_s=st.floats(5, 60),
 )  # fmt: skip

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from tests.support.plugins import register_documented_plugin, register_plugin
 from warrener.client.sync_client import Client
 from warrener.plugins import PluginError
-from warrener_plugins.testing.commands import CliCommandTestSuite
+from warrener_plugins.testing.commands import CliCommandTestSuite, _find_module, _list_heavy_imports
 from warrener_services.cli.__main__ import app
 from warrener_services.cli.command_groups import COMMANDS, list_command_names
 
@@ -22,6 +22,10 @@ class TestOurCommands(CliCommandTestSuite):
     @pytest.fixture(params=list_command_names())
     def name(self, request: pytest.FixtureRequest) -> str:
         return request.param
+
+    def test_module_imports_no_heavy_library(self) -> None:
+        """One interpreter imports the modules of all commands."""
+        assert _list_heavy_imports(", ".join(map(_find_module, list_command_names()))) == []
 
 
 @pytest.mark.parametrize("name", ["owner", "runs.owner", "admin.alerts.owner"])

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sampling import case_count
 from warrener.client.gateway_address import parse_gateway_url, resolve_gateway_address
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
@@ -25,8 +26,8 @@ def test_address_and_errors_match_settings(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / cache))
     Path("value").touch(0o600)
-    rng = random.Random(1)
-    for _ in range(150):
+    rng = random.Random(cache)
+    for _ in range(case_count(75)):
         top, profile, variables = (dict(rng.sample(CHOICES, rng.randint(0, most))) for most in (2, 1, 2))
         tables = ("".join(f"{key} = {text!r}\n" for key, text in table.items()) for table in (top, profile))
         Path("warrener.toml").write_text("[profiles.other]\n".join(tables))

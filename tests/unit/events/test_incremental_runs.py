@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.cache_harness import CacheHarness
+from tests.support.sampling import case_count
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
 from warrener.db.rows.tasks import from_visible_attempt, to_visible_attempt
@@ -355,7 +356,7 @@ _CHANGES = st.one_of(
 
 
 @pytest.mark.slow
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=case_count(15), deadline=None)
 @given(st.lists(st.lists(_CHANGES, max_size=2), min_size=2, max_size=2))
 def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: list[list[Any]]) -> None:
     with TemporaryDirectory() as directory:

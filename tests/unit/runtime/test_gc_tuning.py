@@ -34,5 +34,4 @@ async def test_reference_cycles_are_collected_periodically(monkeypatch: pytest.M
             await gone.wait()
     finally:
         collector.cancel()
-        gc.unfreeze()
         gc.set_threshold(*before)

@@ -17,6 +17,7 @@ from tests.support.run_shapes import (
     make_pipelines,
     to_groupable_tasks,
 )
+from tests.support.sampling import case_count
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_FAILED, ON_SUCCEEDED
 from warrener.scheduling.task_groups import (
@@ -54,7 +55,7 @@ def random_tasks(draw: st.DrawFn) -> list[GroupableTask]:
     return sorted(tasks)
 
 
-@settings(max_examples=80)
+@settings(max_examples=case_count(80))
 @given(random_tasks())
 def test_groups_partition_the_tasks_into_a_bounded_acyclic_graph(tasks: list[GroupableTask]) -> None:
     grouping = group_tasks(tasks)

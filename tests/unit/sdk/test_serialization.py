@@ -21,6 +21,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from tests.support.sampling import case_count
 from warrener.sdk.conversion import convert, describe_type
 from warrener.sdk.encoding import SerializationError, get_digest, select_part, to_plain, to_readable, wrap_templates
 from warrener.sdk.serialization import INLINE_BYTES, Decoder, Encoder
@@ -130,7 +131,7 @@ def test_values_round_trip_with_their_types(store: ValueStore, value: Any, limit
 
 
 @given(value=VALUES)
-@settings(max_examples=40)
+@settings(max_examples=case_count(40))
 def test_constants_survive_a_definition_and_contain_no_templates(tmp_path_factory, value: Any) -> None:
     constants, directory = ConstantStore(), tmp_path_factory.mktemp("package")
     node = json.loads(json.dumps(build_argument(value, constants), sort_keys=True, allow_nan=False))
@@ -142,7 +143,7 @@ def test_constants_survive_a_definition_and_contain_no_templates(tmp_path_factor
 
 
 @given(value=VALUES)
-@settings(max_examples=40)
+@settings(max_examples=case_count(40))
 def test_references_list_exactly_the_files_that_were_written(tmp_path_factory, value: Any) -> None:
     own = ValueStore(directory := tmp_path_factory.mktemp("own"), sync=False)
     node = Encoder(own).encode([value, value], 200)

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sampling import case_count
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.transfers.confined_paths import confine_path, find_containing_root, open_parent_dir, open_source
 
@@ -29,7 +30,7 @@ def test_confined_path_never_leaves_root(text: str) -> None:
     assert file.names
 
 
-@settings(max_examples=60)
+@settings(max_examples=case_count(60))
 @given(PATHS)
 def test_symlinks_cannot_redirect_reads_or_writes_outside_root(text: str) -> None:
     with tempfile.TemporaryDirectory() as place:

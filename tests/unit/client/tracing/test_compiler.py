@@ -22,6 +22,7 @@ from hypothesis import strategies as st
 
 import python_examples as examples
 from python_examples import Window, add, add_two, count_to, echo, total
+from tests.support.sampling import case_count
 from warrener import File, InvalidWorkflowError, branch, shell, task, workflow
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.sdk.job import decode_argument
@@ -103,7 +104,7 @@ def test_after_waits_for_all_tasks_of_a_workflow_that_returns_nothing() -> None:
     assert edges["inner.branch-result"] == {"inner.branch", "inner.add-2"}
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=case_count(25), deadline=None)
 @given(st.lists(st.sampled_from(["a", "a-2", "a-3", "_a", "ä", "a b", "a" * 200]), min_size=1, max_size=8))
 def test_names_are_valid_and_distinct_and_do_not_depend_on_later_calls(names: list[str]) -> None:
     def list_names(wanted: list[str]) -> list[str]:
@@ -282,7 +283,7 @@ def print_text(text: str) -> None:
     shell.options(env={"TEXT": text})("printf %s {text}", text=text)
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=case_count(40), deadline=None)
 @given(st.lists(st.sampled_from([*"a '\"\\$;{}%#\n\r*é", "{{ 1 }}", "{% if %}", "secret://a"])).map("".join))
 def test_text_is_data_whether_it_is_a_constant_or_a_parameter(text: str) -> None:
     for read_params in (None, lambda _: {"text": text}):

@@ -16,6 +16,7 @@ from tests.support.run_shapes import (
     make_pipelines,
     to_groupable_tasks,
 )
+from tests.support.sampling import case_count
 from warrener.scheduling.task_groups import group_tasks
 from warrener_services.gateway.web.charts.graph import MAX_WIDTH
 from warrener_services.gateway.web.charts.layout import GraphLayout, LayoutEdge, compute_layout
@@ -41,7 +42,7 @@ def _overlap(first: _Rectangle, second: _Rectangle) -> bool:
     return first[0] < second[2] and second[0] < first[2] and first[1] < second[3] and second[1] < first[3]
 
 
-@settings(max_examples=80)
+@settings(max_examples=case_count(80))
 @given(random_graphs(), st.sampled_from([168, 216]), st.sampled_from([38, 92]))
 def test_nothing_overlaps_a_box_or_exceeds_the_width(
     graph: tuple[tuple[int, ...], tuple[LayoutEdge, ...]], box_width: int, column_gap: int

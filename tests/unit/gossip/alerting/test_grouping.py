@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.sampling import case_count
 from warrener.db.rows.alerts import AlertRow, NotificationRow
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
 from warrener_services.gossip.alerting.grouping import (
@@ -78,7 +79,7 @@ EVENTS = st.lists(
 )
 
 
-@settings(max_examples=200)
+@settings(max_examples=case_count(200))
 @given(EVENTS, st.integers(1, 3))
 def test_each_destination_is_notified_once_of_each_incident_and_resolution(events: list, destinations: int) -> None:
     state, now = GroupingState(destinations), NOW

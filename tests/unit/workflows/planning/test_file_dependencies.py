@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.complexity import is_superlinear
+from tests.support.sampling import case_count
 from warrener.core.errors import InvalidWorkflowError
 from warrener.fs.job_files import has_overlap
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -202,7 +203,7 @@ def _paths(*parts: str) -> st.SearchStrategy[str]:
     return st.lists(names, min_size=1, max_size=2).map("/".join)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=case_count(150), deadline=None)
 @given(
     read=_paths("a", "b", "*", "<r>"),
     written=_paths("a", "b", "<w>"),

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from tests.support.sampling import case_count
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import build_script_command
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
@@ -63,7 +64,7 @@ BASH_PLACES = {
 
 
 @pytest.mark.parametrize(("shebang", "places"), [("", POSIX_PLACES | BASH_PLACES), ("#!/bin/sh\n", POSIX_PLACES)])
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=case_count(40), deadline=None)
 @given(value=VALUES)
 @example(value="")
 @example(value="2")
@@ -75,7 +76,7 @@ def test_command_receives_exactly_the_value(shebang: str, places: dict[str, str]
     assert (result.returncode, result.stderr) == (0, b"")
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=case_count(25), deadline=None)
 @given(values=st.lists(VALUES, max_size=4))
 def test_list_becomes_separate_words(directory: Path, values: list[str]) -> None:
     result = run(render(SHOW + "show first {{ x }} last", x=values), directory)
@@ -90,7 +91,7 @@ ATTACKS = ["$(>hit)", "`>hit`", "a[$(>hit)]", "\n>hit\n", "';>hit;'", '";>hit;"'
 SYNTAX_RUNS = st.lists(st.sampled_from(SYNTAX), max_size=5).map("".join)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=case_count(150), deadline=None)
 @given(before=SYNTAX_RUNS, after=SYNTAX_RUNS)
 def test_no_accepted_script_runs_a_value(directory: Path, before: str, after: str) -> None:
     try:
