@@ -100,6 +100,7 @@ class Project:
 def project(command: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
     (tmp_path / "project").mkdir()
     monkeypatch.setenv("CONTROL", str(tmp_path))
+    monkeypatch.delenv("WARRENER_STATE")
     monkeypatch.delenv("PYTHONPATH", raising=False)
     return Project(command, tmp_path / "project")
 

@@ -444,7 +444,7 @@ workflows:
 
 def test_requests_above_the_own_machine_are_reduced_with_a_warning(tmp_path: Path) -> None:
     (tmp_path / "large.yaml").write_text(OVERSIZED)
-    env = os.environ | {"WARRENER_CPUS": "3"}
+    env = os.environ | {"WARRENER_CPUS": "3", "WARRENER_STATE": str(tmp_path / ".warrener")}
     output = subprocess.check_output([WARRENER, "run", "large.yaml"], cwd=tmp_path, env=env, text=True, timeout=200)
     threads = {path.name: int(path.read_text()) for path in (tmp_path / "results/n").iterdir()}
     assert threads == {"plain": 3, "a": 3, "b": 3, "small": 2}
