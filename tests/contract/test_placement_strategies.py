@@ -15,6 +15,8 @@ from warrener_plugins.mincost import strategy
 from warrener_plugins.mincost.strategy import MinCostPlacementStrategy, improve_placement
 from warrener_plugins.testing.placement import PlacementStrategyTestSuite, check_placement, generate_problem
 
+needs_solver = pytest.mark.skipif(not strategy.has_solver(), reason="OR-Tools has no wheel for this version of Python")
+
 
 class TestGreedy(PlacementStrategyTestSuite):
     name = "greedy"
@@ -41,6 +43,7 @@ def compute_min_cost_ms(
 
 
 @pytest.mark.parametrize("is_mixed", [False, True])
+@needs_solver
 def test_small_case_matches_brute_force_cost(is_mixed: bool) -> None:
     methods = set()
     for seed in (363, *sample(range(3_000), 300)):
@@ -54,6 +57,7 @@ def test_small_case_matches_brute_force_cost(is_mixed: bool) -> None:
     assert methods == {"greedy", "flow", *["search"] * is_mixed}
 
 
+@needs_solver
 def test_greedy_placement_is_kept_without_solver(monkeypatch: pytest.MonkeyPatch) -> None:
     groups, nodes = generate_problem(1, is_mixed=False, size=20)
     first = place_greedily(groups, PlacementCostTable(nodes))
@@ -62,6 +66,7 @@ def test_greedy_placement_is_kept_without_solver(monkeypatch: pytest.MonkeyPatch
     assert improve_placement(groups, PlacementCostTable(nodes), first) is first
 
 
+@needs_solver
 def test_greedy_placement_is_kept_if_network_is_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
     groups, nodes = generate_problem(1, is_mixed=False, size=20)
     first = place_greedily(groups, PlacementCostTable(nodes))
