@@ -125,8 +125,8 @@ def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, 
 def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, client: Client) -> None:
     wf = WorkflowBuilder("asking")
     make_request = wf.task("ask", approve={"fields": {"limit": {"type": "integer", "min": 1}}})
-    use = wf.task("use", shell='test "$N" = 3 && touch used', env={"N": make_request.output["limit"]})
-    wf.task("tidy", cleanup={"of": use}, argv=["rm", "used"])
+    wf.task("use", shell='test "$N" = 3 && touch used', env={"N": make_request.output["limit"]})
+    wf.finally_(wf.task("tidy", argv=["rm", "used"]))
     run = client.submit(wf)
     while "deferred" not in {task.state for task in client.get_status(run.id).tasks}:
         client.get_status(run.id, wait_s=1, etag="")

@@ -42,7 +42,7 @@ def test_template_workflow_succeeds(terminal: Terminal, template: str, descripti
 
 def test_pipeline_can_be_rerun_from_first_task(terminal: Terminal) -> None:
     run = json.loads(terminal.check_output("submit", "pipeline.yaml", "--watch", "--json"))["id"]
-    # The template's header recommends this command, because the cleanup task has removed the table.
+    # The template's header recommends this command, because the `finally` task has removed the table.
     terminal.check_output("rerun", run, "--from", "table")
     again = wait_until_sync(
         lambda: json.loads(terminal.check_output("status", run, "--json")),

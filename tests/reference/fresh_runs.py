@@ -38,8 +38,6 @@ def generate_workflow(rng: Random) -> dict[str, Any]:
     tasks: dict[str, Any] = {}
     for n in range(rng.randrange(2, 6)):
         tasks[f"t{n}"] = _generate_task(rng, tasks)
-    if rng.random() < 0.25:
-        tasks["cleanup"] = call(cleanup={"of": rng.choice([*tasks])})
     inner = {
         "params": {"p": {"type": "string"}},
         "tasks": {

@@ -1,7 +1,7 @@
 """Generate workflows that combine the features of the language.
 
 Every generated workflow is valid and deterministic: a cached task depends only on its arguments, an explicit cache key
-covers those arguments except for the item, and a task reads only the files and resources of its dependencies.
+covers those arguments except for the item, and a task reads only the files of its dependencies.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ LIMITS = {"limit0": 1, "limit1": 2, "limit2": 1}
 """Each nesting depth has its own limit, so that no task waits for a limit that its own parent holds."""
 TIMEOUT_S = 8
 _FEATURES = (
-    "map", "chain", "tolerate", "subworkflow", "cache", "shared_cache", "checkpoint", "cleanup", "finally", "limit",
+    "map", "chain", "tolerate", "subworkflow", "cache", "shared_cache", "checkpoint", "finally", "limit",
     "max_parallel", "branch", "on_failure", "timeout", "retry",
 )  # fmt: skip
 
@@ -32,7 +32,7 @@ def draw_features(rng: Random, count: int) -> set[str]:
 def draw_workflow(rng: Random, features: set[str]) -> dict[str, Any]:
     """Generate a workflow named `alpha`, with the integer parameter `x`."""
     generator = _Generator(rng, features, {})
-    workflow = {"workflow": "alpha", **generator.draw_workflow(0, [], [])}
+    workflow = {"workflow": "alpha", **generator.draw_workflow(0, [])}
     return workflow | ({"workflows": generator.workflows} if generator.workflows else {})
 
 
@@ -96,10 +96,9 @@ def _get_args(task: dict[str, Any]) -> Any:
 
 @dataclass
 class _Exports:
-    """The files and resources that a task makes available to its dependents."""
+    """The files that a task makes available to its dependents."""
 
     files: list[str]
-    resources: list[str]
     is_map: bool = False
     is_list: bool = False
 
@@ -118,12 +117,12 @@ class _Generator:
         self.count += 1
         return f"t{self.count}"
 
-    def draw_workflow(self, depth: int, files: list[str], resources: list[str]) -> dict[str, Any]:
-        """Generate a workflow whose tasks may use the given files and resources of the enclosing workflows."""
+    def draw_workflow(self, depth: int, files: list[str]) -> dict[str, Any]:
+        """Generate a workflow whose tasks may use the given files of the enclosing workflows."""
         tasks: dict[str, Any] = {}
         exports: dict[str, _Exports] = {}
         for _ in range(self.rng.randint(1, 2) if depth else self.rng.randint(2, 4)):
-            self._add_task(depth, tasks, exports, _Exports([*files], [*resources]))
+            self._add_task(depth, tasks, exports, _Exports([*files]))
         workflow = {"params": {"x": 0, "v": 0} if depth else {"x": 0}, "defaults": {"retries": 0}, "tasks": tasks}
         if self._maybe("finally", 0.7):
             workflow["finally"] = []
@@ -142,7 +141,7 @@ class _Generator:
         name = self._new_name()
         if self._maybe("branch", 0.1):
             tasks[name] = {"switch": {"on": "params.x", "cases": {"0": "a"}, "default": "b"}}
-            exports[name] = _Exports([], [])
+            exports[name] = _Exports([])
             return
         task: dict[str, Any] = {}
         inputs = self._draw_needs(task, tasks, exports, usable)
@@ -150,32 +149,28 @@ class _Generator:
         if is_map:
             inputs["item"] = "{{ item }}"
         self._draw_options(task, depth)
-        tasks[name], exports[name] = task, _Exports([], [], is_map)
+        tasks[name], exports[name] = task, _Exports([], is_map)
         if depth < 2 and self._maybe("subworkflow", 0.4 / (1 + depth)):
             self._draw_subworkflow(name, task, depth, inputs, usable, exports[name])
             return
         inputs |= {"x": "{{ params.x }}"} | ({"v": "{{ params.v }}"} if depth else {})
         args = {"program": "compute", "label": f"alpha.{name}", **inputs}
-        creates = not is_map and self._maybe("cleanup", 0.5)
-        if not creates and self._maybe("shared_cache", 0.6):  # Several tasks of a scenario do the same work.
+        if self._maybe("shared_cache", 0.6):  # Several tasks of a scenario do the same work.
             task["cache"], args = {"ttl": "1d"}, {"program": "compute", "label": "shared", "x": args["x"]}
-        elif not creates and self._maybe("cache", 0.5):  # `cache` is rejected on a task that has a cleanup.
+        elif self._maybe("cache", 0.5):
             task["cache"], args = self._draw_cache(args)
         else:
-            args |= {"writes": True, "reads": usable.files, "uses": usable.resources}
+            args |= {"writes": True, "reads": usable.files}
             args |= {"source": True} if self.rng.random() < (0.2 if task["needs"] else 0.7) else {}
             exports[name].files = [f"{name}[]" if is_map else name]
-        if creates:
-            args["program"], exports[name].resources = "create", [name]
-            tasks[self._new_name()] = self._draw_cleanup(name, args.get("uses", []))
-        elif not is_map and self._maybe("map", 0.25):
+        if not is_map and self._maybe("map", 0.25):
             args["program"], exports[name].is_list = "list", True
         task |= self._make_body(args)
 
     def _draw_needs(
         self, task: dict[str, Any], tasks: dict[str, Any], exports: dict[str, _Exports], usable: _Exports
     ) -> dict[str, str]:
-        """Give a task its dependencies, add their files and resources to `usable`, and return its inputs."""
+        """Give a task its dependencies, add their files to `usable`, and return its inputs."""
         names = self.rng.sample([*exports], min(len(exports), self.rng.choice([0, 1, 1, 1, 2, 2])))
         task["needs"], inputs = [], {}
         # After a branch, two dependencies may exclude each other. Without a join, such a workflow is invalid.
@@ -198,7 +193,6 @@ class _Generator:
                 each = exports[name].is_map and not _follows_items(task) and self._maybe("chain", 0.7)
                 task["needs"].append({"task": name, "each": True} if each else name)
                 usable.files += exports[name].files if each or not exports[name].is_map else []
-                usable.resources += exports[name].resources
                 # Without the output as an input, the task depends on the other one through external state only.
                 if not exports[name].files or (exports[name].is_map and not each) or self.rng.random() < 0.5:
                     inputs[name] = f"{{{{ tasks.{name}.output }}}}"
@@ -236,25 +230,12 @@ class _Generator:
         self, name: str, task: dict[str, Any], depth: int, inputs: dict[str, str], usable: _Exports, exports: _Exports
     ) -> None:
         files = [f"../{file}" for file in usable.files if "[]" not in file]
-        inner = self.draw_workflow(depth + 1, files, [f"../{resource}" for resource in usable.resources])
+        inner = self.draw_workflow(depth + 1, files)
         inner["params"]["v"] = {"type": "object"}
         self.workflows[f"sub-{name}"] = inner
         task |= {"workflow": f"sub-{name}", "params": {"x": "{{ params.x }}", "v": inputs}}
         if self._maybe("timeout", 0.7):
             task["timeout"] = f"{TIMEOUT_S}s"
-
-    def _draw_cleanup(self, name: str, uses: list[str]) -> dict[str, Any]:
-        """Generate the cleanup of a task. Destroying a resource needs the resources that it was created with."""
-        if self.rng.random() < 0.7:
-            return {"cleanup": {"of": name}, **self._make_body({"program": "destroy", "of": name, "uses": uses})}
-        first, second = self._new_name(), self._new_name()
-        destroy = {"program": "destroy", "of": f"../{name}", "uses": [f"../{item}" for item in uses]}
-        tasks = {
-            first: self._make_body({"program": "compute", "label": f"alpha.{first}"}),
-            second: {"needs": [first], **self._make_body(destroy)},
-        }
-        self.workflows[f"cleanup-{name}"] = {"defaults": {"retries": 0}, "tasks": tasks}
-        return {"cleanup": {"of": name}, "workflow": f"cleanup-{name}"}
 
     def _draw_cache(self, args: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return the `cache` field of a task, and the arguments that match it."""

@@ -5,7 +5,7 @@ the file, and has no cache, checkpoints, retries or limits, because none of thes
 
 It supports the part of the language that `generator` uses: `call`, `argv`, `workflow`, `switch`, `needs` (with `on`,
 `case` and `each`), `join` (except `any`, whose result depends on timing), `when`, `for_each` (with `tolerate`),
-`allow_failure`, `handles_failure`, `cleanup` and `finally`. A task must come after its dependencies, and must name all
+`allow_failure`, `handles_failure` and `finally`. A task must come after its dependencies, and must name all
 of them in `needs`.
 """
 
@@ -40,7 +40,7 @@ class Interpreter:
         workflows: The sub-workflows, by name.
         read_source: Returns the version of the external data source that the task with the given path sees.
         failing: The paths of the tasks that fail in this run.
-        state: The files and resources that the run has made.
+        state: The files that the run has made.
     """
 
     workflows: dict[str, Any]
@@ -51,16 +51,11 @@ class Interpreter:
     def run_workflow(self, workflow: dict[str, Any], params: dict[str, Any], path: str = "") -> Result:
         """Run a workflow. The result's output contains the outputs of the tasks that succeeded."""
         tasks, final = workflow["tasks"], workflow.get("finally", [])
-        cleanups = [name for name, task in tasks.items() if "cleanup" in task]
-        work = [name for name in tasks if name not in cleanups and name not in final]
+        work = [name for name in tasks if name not in final]
         results: dict[str, Result] = {}
         context = {"params": {**workflow.get("params", {}), **params}}
         for name in work:
             results[name] = self._run_task(tasks[name], f"{path}/{name}", context, results)
-        # Clean up in the reverse order of creation, and only after tasks that have started.
-        for name in sorted(cleanups, key=lambda name: -work.index(tasks[name]["cleanup"]["of"])):
-            if results[tasks[name]["cleanup"]["of"]].state in (SUCCEEDED, FAILED):
-                results[name] = self._run_task(tasks[name], f"{path}/{name}", context, results)
         context["run"] = {"state": _get_run_state(tasks, results)}
         for name in final:
             results[name] = self._run_task(tasks[name], f"{path}/{name}", context, results)

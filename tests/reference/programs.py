@@ -4,7 +4,7 @@ The interpreter and the simulated workers run the same programs. A result spells
 from, such as `t2(x=1 t0=t0(source=3))`, so a stale input shows in the result.
 
 A task is identified by its path: `/t1` in the outermost workflow, `/t1[2]` for an item, and `/t1[2]/u0` for a task in
-the sub-workflow of that item. Files and resources are named by the path of the task that made them.
+the sub-workflow of that item. Files are named by the path of the task that made them.
 """
 
 from __future__ import annotations
@@ -19,19 +19,14 @@ from typing import Any
 MOVED = "moved"
 """The task name that `generator.move_into_subworkflows` adds. Paths and results omit it."""
 _MAX_RESULT_LENGTH = 200
-_INSTRUCTIONS = ("program", "label", "reads", "uses", "source", "writes", "of")
-
-
-class MissingResourceError(Exception):
-    """A task needed a resource that was never created, or that has been cleaned up."""
+_INSTRUCTIONS = ("program", "label", "reads", "source", "writes")
 
 
 @dataclass
 class ExternalState:
-    """The files and resources that the tasks of one outermost run have created outside Warrener."""
+    """The files that the tasks of one outermost run have created outside Warrener."""
 
     files: dict[str, Any] = field(default_factory=dict)
-    resources: set[str] = field(default_factory=set)
 
 
 def get_program_args(body: dict[str, Any]) -> dict[str, Any]:
@@ -45,29 +40,16 @@ def run_program(args: dict[str, Any], path: str, state: ExternalState, read_sour
     """Run the program of one task.
 
     Args:
-        args: The rendered arguments. `program` is `compute`, `list`, `create` or `destroy`. `reads` and `uses` name
-            files and resources relative to the task's workflow. The arguments that are not instructions are inputs.
+        args: The rendered arguments. `program` is `compute` or `list`. `reads` names
+            files relative to the task's workflow. The arguments that are not instructions are inputs.
         path: The path of the task.
-        state: The files and resources of the outermost run.
+        state: The files of the outermost run.
         read_source: Returns the current version of the external data source for the task with the given path.
 
     Returns:
         The output of the task.
-
-    Raises:
-        MissingResourceError: A resource in `uses` does not exist.
     """
     program = args["program"]
-    if program == "destroy" and _resolve(args["of"], path) not in state.resources:
-        return "destroyed"  # A cleanup also runs after a task that failed before it created anything.
-    for name in args.get("uses", ()):
-        if _resolve(name, path) not in state.resources:
-            raise MissingResourceError(f"{path} uses the resource {_resolve(name, path)}, which does not exist")
-    if program == "destroy":
-        state.resources.remove(_resolve(args["of"], path))
-        return "destroyed"
-    if program == "create":
-        state.resources.add(path)
     inputs = {name: normalize(value) for name, value in args.items() if name not in _INSTRUCTIONS}
     inputs |= {f"<{name}": state.files.get(_resolve(name, path)) for name in args.get("reads", ())}
     if args.get("source"):

@@ -1,10 +1,9 @@
 """The properties that must hold in every scenario.
 
-`results`: A run that succeeded has the outputs and files that the interpreter computes, and no task uses a resource
-    that was cleaned up.
+`results`: A run that succeeded has the outputs and files that the interpreter computes.
 `nesting`: Limits, `max_parallel`, pauses and cancellations apply to a task however deeply it is nested. All checks use
     the workflow as it was before `move_into_subworkflows`, so moving tasks must change nothing, including the results.
-`termination`: Every run ends. `finally` and `cleanup` tasks run to completion, and `finally` runs once.
+`termination`: Every run ends. `finally` tasks run to completion, and `finally` runs once.
 `admission`: `concurrency`, `overlap` and the parallelism of a backfill hold however a run starts or restarts, and
     every request that the gateway has accepted is carried out.
 """
@@ -45,9 +44,8 @@ class RunModel:
         origin: `schedule`, `backfill`, or `manual` for submissions and triggers.
         source_versions: The version of the external source that each task read last, by path.
         failed_paths: The tasks that the scenario has made fail at some time.
-        leaked: The resources that were left when the run last ended.
         is_overridden: The operator has explicitly mixed old and new results, as with `rerun --only`.
-        is_forced: The operator has asked to stop `finally` and `cleanup` tasks too, as with a second cancel.
+        is_forced: The operator has asked to stop `finally` tasks too, as with a second cancel.
         is_paused: The operator's pause is in effect.
         is_cancelled: The operator has cancelled the run, and it has not ended yet.
         awaits_restart: The gateway has accepted a retry, and the run has not changed its state since.
@@ -62,7 +60,6 @@ class RunModel:
     external: ExternalState = field(default_factory=ExternalState)
     source_versions: dict[str, int] = field(default_factory=dict)
     failed_paths: set[str] = field(default_factory=set)
-    leaked: set[str] = field(default_factory=set)
     is_overridden: bool = False
     is_forced: bool = False
     is_paused: bool = False
@@ -88,11 +85,8 @@ class RunModel:
         return self.workflow.get("workflows", {}).get(workflow["tasks"][name].get("workflow"))
 
     def is_teardown(self, path: str) -> bool:
-        """Return whether a task is a `finally` or `cleanup` task, or is nested in one."""
-        return any(
-            name in workflow.get("finally", ()) or "cleanup" in workflow["tasks"][name]
-            for _, workflow, name in self.walk(path)
-        )
+        """Return whether a task is a `finally` task, or is nested in one."""
+        return any(name in workflow.get("finally", ()) for _, workflow, name in self.walk(path))
 
 
 def join_path(path: str, task_name: str) -> str:
@@ -223,13 +217,6 @@ class FinallyMonitor:
                 return  # The next `finally` task depends on this one.
             if path not in self._since_last_work:
                 raise ViolationError("termination/finally-missing", f"the run ended without {self.run.name}{path}")
-
-
-def check_resources_removed(run: RunModel) -> None:
-    """Check that a finished run has left no resource behind, unless a teardown task was made to fail."""
-    left, run.leaked = sorted(run.external.resources - run.leaked), {*run.external.resources}
-    if left and not run.is_forced and not any(map(run.is_teardown, run.failed_paths)):
-        raise ViolationError("termination/leak", f"{run.name} ended and left {left} behind")
 
 
 def check_admission(runs: Collection[RunModel], backfill_parallel: int) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 from tests.reference import generator, properties
 from tests.reference.cluster import BusyLoopError, Cluster
 from tests.reference.interpreter import get_needs
-from tests.reference.programs import MOVED, MissingResourceError, get_program_args, run_program
+from tests.reference.programs import MOVED, get_program_args, run_program
 from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError, join_path
 from tests.support.scheduler_harness import START, FakeWorker
 from warrener.core.errors import FailureCause
@@ -448,12 +448,7 @@ class Scenario:
             run.source_versions[path] = self.source_version
             return self.source_version
 
-        try:
-            return run_program(args, attempt.path, run.external, read_source)
-        except MissingResourceError as error:
-            self._report(ViolationError("results/resource", f"in {run.name}, {error}"))
-            run.is_overridden = True
-            return None
+        return run_program(args, attempt.path, run.external, read_source)
 
     def _maybe_save_checkpoint(self, attempt: Attempt, probability: float = 0.7) -> Any:
         """Save a job's arguments in the checkpoint directory that a real worker would use, unless it has some."""
@@ -542,7 +537,6 @@ class Scenario:
         if event.state in FINAL:
             run.is_paused = run.is_cancelled = False
             run.end_count += 1
-            self._check(properties.check_resources_removed, run)
             run.is_forced = False
         if event.state in ("succeeded", "failed"):
             self._unchecked.append(run)

@@ -169,12 +169,7 @@ class InvariantChecker:
         if previous is not None and task.attempt < previous.attempt:
             self._violate(f"the task {name} went back from attempt {previous.attempt} to {task.attempt}")
         stopped = self._runs.get(task.run, run).state in ("cancelling", "cancelled") and task.run not in self.reopened
-        if (
-            previous is not None
-            and stopped
-            and task.attempt > previous.attempt
-            and not (task.is_finally or task.is_cleanup)
-        ):
+        if previous is not None and stopped and task.attempt > previous.attempt and not task.is_finally:
             self._violate(f"the task {name} of a cancelled run got the attempt {task.attempt}")
         self._check_result(name, task)
 
@@ -264,18 +259,13 @@ class InvariantChecker:
                     chained[n] = "broken"
                 continue
             # A cancellation does not propagate along edges, because each task is cancelled individually. The exceptions
-            # are cleanup tasks and the successors of a map item.
-            is_propagated = own[n].is_cleanup or need.parent is not None
+            # are the successors of a map item.
+            is_propagated = need.parent is not None
             is_propagated |= (
                 own[n].is_finally and (run, upstream) in self._corruption.tasks
             )  # A cancellation does not spare a corrupted task.
             over = need.state in FINAL_TASK_STATES and (need.state is not TaskState.CANCELLED or is_propagated)
-            has_begun = need.attempt > 0 or upstream in maps or need.state is TaskState.SUCCEEDED
-            # A map that had items is cleaned up, even if an upstream failure ends it.
-            state = TaskState.FAILED if condition == "started" and maps.get(upstream) else need.state
-            edges[n].append(
-                reference_joins.evaluate_edge(condition, state, need.case, has_begun=has_begun) if over else None
-            )
+            edges[n].append(reference_joins.evaluate_edge(condition, need.state, need.case) if over else None)
             if condition == "each":
                 chained[n] = edges[n][-1]
         halted = {n for upstream, n, _ in self._needs.get(run, ()) if own[upstream].state is TaskState.CANCELLED}

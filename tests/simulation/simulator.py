@@ -247,7 +247,7 @@ class Simulator:
     def _ensure_final(self, client: SimClient) -> list[str]:
         left = self.checks.list_unfinished()
         for run in self.checks.list_held():
-            # Act as the operator that `on_lost: hold` waits for. Only a second cancellation ends a cleanup task.
+            # Act as the operator that `on_lost: hold` waits for. Only a second cancellation ends a `finally` task.
             again = CANCEL_ALL_DETAIL if run in self._cancelled_held_runs else None
             self._cancelled_held_runs.add(run)
             self._background_tasks.append(asyncio.ensure_future(client.send_command(run, "cancel", again)))

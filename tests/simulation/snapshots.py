@@ -70,11 +70,6 @@ class TaskSnapshot:
         return '"is_finally"' in self.policy
 
     @property
-    def is_cleanup(self) -> bool:
-        """Whether this is the cleanup task of another task."""
-        return '"is_cleanup"' in self.policy
-
-    @property
     def is_item_reader(self) -> bool:
         """Whether this task reads the item file of a map."""
         return self.name.endswith("[]")

@@ -31,10 +31,6 @@ def generate_workflow(rng: Random) -> dict[str, Any]:
         if "groups" in top and "switch" not in task and rng.random() < 0.5:
             task["group"] = "g"
         tasks[name] = task
-    plain = [name for name, task in tasks.items() if "switch" not in task]
-    for name in ("cleanup", "other-cleanup"):
-        if plain and rng.random() < 0.3:
-            tasks[name] = call(cleanup={"of": rng.choice(plain)})
     if rng.random() < 0.4:
         tasks |= {"last": call(), "very-last": call(needs=["last"])}
         top["finally"] = ["last", "very-last"]

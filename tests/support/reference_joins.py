@@ -9,13 +9,12 @@ from warrener.core.task_states import TaskState
 _UNSUCCESSFUL = ("failed", "expired", "cancelled", "upstream_failed")
 
 
-def evaluate_edge(on: str | None, state: TaskState, chosen: str | None, *, has_begun: bool = True) -> str:
+def evaluate_edge(on: str | None, state: TaskState, chosen: str | None) -> str:
     """Classify an edge as "kept", "void", "broken" or "neutral", given the final state of its upstream task."""
     if on == "finished":
         return "neutral"
     only = {
         "failed": ("failed", "expired"), "skipped": ("skipped",),
-        "started": ("succeeded", "failed", "cancelled") if has_begun else (),
     }  # fmt: skip
     if on in only:
         return "kept" if state in only[on] else "void"

@@ -320,7 +320,7 @@ class DependencyView(ResponseModel):
         description="The condition under which the task runs: `succeeded`, `failed`, `done`, `skipped`, or "
         "`case`. `each` is an item-by-item dependency between maps. "
         "`any_producer` and `not_failed` are inferred from files, and tolerate a skipped task. "
-        "`started` and `finished` are the conditions of cleanup tasks.",
+        "`finished` only waits for the task, whatever its result is.",
     )
     cases: ResponseList[LongString] = Field(
         default=[], description="If the condition is `case`, the cases of which the switch must choose one."

@@ -393,7 +393,7 @@ class RunStarter:
         unfinished = [run for place in places for run in self._list_runs(f"dir:{place}", _UNFINISHED_STATES, 1_000)]
         abandoned = [run for run in unfinished if run.key in keys]
         for run in abandoned:
-            if run.state != RunState.CANCELLING:  # A second cancellation would also stop the cleanup tasks.
+            if run.state != RunState.CANCELLING:  # A second cancellation would also stop the `finally` tasks.
                 with suppress(ConflictError):  # The run has just finished.
                     self._client.cancel(run.id, reason=INTERRUPTED)
         return abandoned

@@ -160,7 +160,6 @@ class BuilderTask:
     driver: Mapping[str, Any] | None = None
     generates_tasks: bool | None = None
     repeat: Mapping[str, Any] | None = None
-    cleanup: Mapping[str, Any] | None = None
     abort_on: Mapping[str, Any] | None = None
     sets_result: bool | None = None
     group: str | None = None
@@ -557,7 +556,7 @@ def _format_case_key(value: Any) -> str:
 
 _TASK_NAME_FIELDS = frozenset({
     ("needs",), ("needs", "task"), ("generated_by",),
-    ("for_each", "made_by"), ("cleanup", "of"), ("together", "with"),
+    ("for_each", "made_by"), ("together", "with"),
 })  # fmt: skip
 """The fields of a task that name another task. Anywhere else, a task stands for its output."""
 

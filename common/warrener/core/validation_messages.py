@@ -258,6 +258,7 @@ _FOREIGN_FIELD_HINTS = {
     **dict.fromkeys(("time_limit", "walltime", "max_time", "timeout_s", "time"), "write timeout: 10m"),
     **dict.fromkeys(("docker", "singularity", "apptainer"), "write container: IMAGE"),
     "class": "write task_class: NAME",
+    **dict.fromkeys(("cleanup", "teardown"), "list the task in finally: [TASK, …] at the top level"),
     "envmodules": "write modules: [NAME/VERSION]",
     **dict.fromkeys(("requirements", "dependencies_file", "pip_install"), "write pip: [PACKAGE==VERSION]"),
     "name": "names are written as workflow: NAME and tasks: {NAME: …}",

@@ -70,11 +70,8 @@ FAILURE_CONDITIONS = (ON_FAILED, ON_DONE)
 """The conditions that a failed upstream task satisfies, and that a failure handler therefore uses."""
 ON_EACH = EdgeCondition("each")
 """The condition of an edge between two maps, where each item depends on the corresponding upstream item."""
-ON_STARTED, ON_FINISHED = EdgeCondition("started"), EdgeCondition("finished")
-"""Internal conditions that users cannot write.
-
-`ON_STARTED` runs a cleanup task if its upstream task has started. `ON_FINISHED` only waits for the upstream task.
-"""
+ON_FINISHED = EdgeCondition("finished")
+"""An internal condition that only waits for the upstream task. Users cannot write it."""
 ON_ANY_PRODUCER, ON_NOT_FAILED = EdgeCondition("any_producer"), EdgeCondition("not_failed")
 """The conditions of edges that are inferred from files. Both tolerate that the upstream task is skipped.
 
@@ -120,10 +117,6 @@ EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
         S.SUCCEEDED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
-    "started": {
-        S.SUCCEEDED: V.SATISFIED, S.FAILED: V.SATISFIED, S.CANCELLED: V.SATISFIED,  # Only if the task had started.
-        S.EXPIRED: V.VOID, S.SKIPPED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
-    },
     "finished": {
         S.SUCCEEDED: V.NEUTRAL, S.FAILED: V.NEUTRAL, S.EXPIRED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,
         S.CANCELLED: V.NEUTRAL, S.UPSTREAM_FAILED: V.NEUTRAL,
@@ -160,7 +153,7 @@ JOIN_RULES: Mapping[JoinMode, JoinRule] = {
 
 
 def evaluate_edge(
-    condition: EdgeCondition | None, state: TaskState, chosen_case: str | None = None, *, has_started: bool = True
+    condition: EdgeCondition | None, state: TaskState, chosen_case: str | None = None
 ) -> DependencyVerdict:
     """Return whether a finished upstream task satisfies a dependency, makes it void (another branch), or breaks it.
 
@@ -168,14 +161,11 @@ def evaluate_edge(
         condition: The edge's condition. None means `succeeded`.
         state: The final state of the upstream task.
         chosen_case: The case that the upstream task chose, if it is a switch.
-        has_started: Whether the upstream task ever started.
     """
     if condition == CORRUPT_CONDITION:
         return DependencyVerdict.BROKEN
     on, cases = condition or ON_SUCCEEDED
     if cases and state is TaskState.SUCCEEDED and chosen_case not in cases:
-        return DependencyVerdict.VOID
-    if not has_started and condition == ON_STARTED:
         return DependencyVerdict.VOID
     return EDGE_VERDICTS[on][state]
 

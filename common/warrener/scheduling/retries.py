@@ -313,11 +313,8 @@ class RetryPolicy(ShortFormModel):
     """Increases the timeout or the memory for the next attempt."""
     change: ParamOverrides = Field(default={}, max_length=_MAX_CAUSES)
     """Parameter values for later attempts, by failure cause, as in `{timeout: {solver: fast}}`."""
-    child: Literal["resume", "fresh", "always_resume"] = "resume"
-    """Whether a retry resumes the task's failed child run or starts a new one.
-
-    `always_resume` also resumes it after an upstream task has been rerun.
-    """
+    child: Literal["resume", "fresh"] = "resume"
+    """Whether a retry resumes the task's failed child run or starts a new one."""
 
     def should_retry(self, cause: str, exit_code: int | None = None) -> bool:
         """Return whether a failure with this cause and exit code is retryable, regardless of the retries left."""

@@ -133,10 +133,8 @@ class TaskPolicy(BaseModel):
     """Whether the run can succeed even if this task fails."""
     is_finally: bool = False
     """Whether this is a `finally` task, which starts after all other tasks have finished."""
-    is_cleanup: bool = False
-    """Whether this is a cleanup task. Only a second cancellation stops it."""
-    has_cleanup: bool = False
-    """Whether a cleanup task waits for this task to finish."""
+    survives_cancel: bool = False
+    """Whether only a second cancellation stops this internal task, such as the deletion of temporary files."""
     has_temporary_outputs: bool = False
     reads_temporary_files: bool = False
     """Whether the task may read a temporary output of another task."""
@@ -179,12 +177,12 @@ class TaskPolicy(BaseModel):
 
     @property
     def is_teardown(self) -> bool:
-        """Whether this is a `finally` or `cleanup` task, or an item of such a task.
+        """Whether this is a `finally` task, an item of one, or an internal task with `survives_cancel`.
 
         Such a task runs to completion when its run is cancelled or halted. Only a second cancellation by an operator
         stops it.
         """
-        return self.is_finally or self.is_cleanup
+        return self.is_finally or self.survives_cancel
 
     @property
     def sets_affinity(self) -> bool:
@@ -222,12 +220,11 @@ class CorruptTaskPolicy(TaskPolicy):
     """The policy of a task whose `policy` column cannot be parsed.
 
     The task can still be read, shown, cancelled and failed, but it is never started. Other tasks may be waiting for it,
-    so it is assumed to have a cleanup task and to be known to the event processor.
+    so it is assumed to be known to the event processor.
     """
 
     stored_text: Any
     error: str
-    has_cleanup: bool = True
     uses_events: bool = True
 
     @cached_property

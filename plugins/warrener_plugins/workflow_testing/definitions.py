@@ -53,7 +53,7 @@ def _adapt_workflow(body: Mapping[str, Any], stubbed: Collection[str], published
     tasks = {name: _adapt_task(task, is_stubbed=name in stubbed) for name, task in body["tasks"].items()}
     if stubbed and (awaits := fields.pop("awaits", None)):
         for name, task in tasks.items():
-            if not (name in stubbed or name in body.get("finally", ()) or task.get("needs") or task.get("cleanup")):
+            if not (name in stubbed or name in body.get("finally", ()) or task.get("needs")):
                 task["awaits"] = [*ensure_list(task.get("awaits") or []), *ensure_list(awaits)]
     defaults = _without(body.get("defaults", {}), _INSTALLATION_FIELDS)
     fields |= {

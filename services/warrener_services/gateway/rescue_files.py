@@ -19,7 +19,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind, is_environment_
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import format_name, has_scheme
 from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
-from warrener.scheduling.joins import ON_EACH, ON_STARTED
+from warrener.scheduling.joins import ON_EACH
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.revision import add_all_generated_tasks
@@ -99,32 +99,30 @@ def get_output_size_error(output: Json) -> str | None:
     )
 
 
-def list_completed_tasks(plan: RunPlan, states: Mapping[str, TaskState], started: Collection[str]) -> set[str]:
+def list_completed_tasks(plan: RunPlan, states: Mapping[str, TaskState]) -> set[str]:
     """Return the names of the tasks that have succeeded and do not have to run again.
 
-    `states` maps task names to their states, and `started` names the tasks that have ever started.
+    `states` maps task names to their states.
     """
     successful = (TaskState.SUCCEEDED, TaskState.SKIPPED)
     rerun = _expand_rerun_set(
         plan,
         (task.n for task in plan.tasks if task.policy.is_finally or states.get(task.name) not in successful),
-        started,
     )
     return {task.name for task in plan.tasks if task.n not in rerun and states[task.name] is TaskState.SUCCEEDED}
 
 
-def _expand_rerun_set(plan: RunPlan, roots: Iterable[int], started: Collection[str]) -> set[int]:
+def _expand_rerun_set(plan: RunPlan, roots: Iterable[int]) -> set[int]:
     """Return the numbers of all tasks that must run again if the tasks in `roots` do.
 
-    These are the roots, their downstream tasks, and some upstream tasks: a `for_each` task whose items one of them
-    processes one by one, and a task that one of them has already cleaned up after.
+    These are the roots, their downstream tasks, and each upstream `for_each` task whose items one of them
+    processes one by one.
     """
     successors = build_successor_lists([task.needs for task in plan.tasks])
 
     def get_affected(n: int) -> Iterator[int]:
-        rerun_conditions = (ON_EACH, ON_STARTED) if plan.tasks[n].name in started else (ON_EACH,)
         yield from successors[n]
-        yield from (need for need, condition in plan.tasks[n].conditions.items() if condition in rerun_conditions)
+        yield from (need for need, condition in plan.tasks[n].conditions.items() if condition == ON_EACH)
 
     return find_downstream(roots, get_affected)
 
@@ -172,9 +170,7 @@ def get_reusable_outputs(
         for task in plan.tasks
         if task.name not in unchanged and (task.name in tasks or ON_EACH in task.conditions.values())
     )
-    rerun = _expand_rerun_set(plan, changed, tasks.keys()) | {
-        task.n for task in plan.tasks if task.name not in unchanged
-    }
+    rerun = _expand_rerun_set(plan, changed) | {task.n for task in plan.tasks if task.name not in unchanged}
     rerun = _add_file_producers(plan, rerun)
     return {task.name: tasks[task.name].get("output") for task in plan.tasks if task.n not in rerun}
 
@@ -232,8 +228,7 @@ def _add_file_producers(plan: RunPlan, rerun: set[int]) -> set[int]:
         if task.policy.generates_tasks and n in done:  # The task may generate different tasks this time.
             yield from _pop_reachable(n, successors, unvisited)
         if n in done:
-            yield from (entry for entry in successors[n] if plan.tasks[entry].policy.is_cleanup)
-            yield from (need for need, condition in task.conditions.items() if condition in (ON_EACH, ON_STARTED))
+            yield from (need for need, condition in task.conditions.items() if condition == ON_EACH)
         yield from (need for need in task.needs if plan.tasks[need].kind is TaskKind.ENV)
 
     return find_downstream(rerun, get_affected)

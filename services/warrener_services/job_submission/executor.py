@@ -326,7 +326,7 @@ class JobExecutor:
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
                 await _shield_from_stop(assignment, self._keep_written_files(assignment, redactor, errors))
-                with contextlib.suppress(TaskFailedError):  # A cleanup task or a retry elsewhere may read them.
+                with contextlib.suppress(TaskFailedError):  # A `finally` task or a retry elsewhere may read them.
                     await self._pull_run_files(assignment)
             raise
 

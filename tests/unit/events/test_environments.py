@@ -119,14 +119,13 @@ def test_generated_job_gets_an_environment_that_was_not_needed_before(harness: E
     assert harness.get_run(run).state == "succeeded"
 
 
-def test_cleanup_and_finally_jobs_get_their_environment_after_a_cancellation(harness: EventsHarness) -> None:
-    tasks = {"make": call(), "use": JOB | {"needs": ["make"]}, "undo": JOB | {"cleanup": {"of": "make"}}, "last": JOB}
+def test_finally_jobs_get_their_environment_after_a_cancellation(harness: EventsHarness) -> None:
+    tasks = {"make": call(), "use": JOB | {"needs": ["make"]}, "last": JOB}
     run = harness.start_run(tasks, top={"finally": ["last"]})
     finish(harness, "call")
     harness.send_command(run, "cancel")
-    for name in ("undo", "last"):
-        finish(harness, "env", output=BUILT)
-        assert [job.task_name for job in finish(harness, "job")] == [name]
+    finish(harness, "env", output=BUILT)
+    assert [job.task_name for job in finish(harness, "job")] == ["last"]
     assert harness.get_run(run).state == "cancelled"
 
 

@@ -113,7 +113,6 @@ def test_results_are_specific_to_the_directory_and_do_not_expire(harness: CacheH
         ({"argv": ["x", "{{ run.id }}"]}, {}, "it uses run.id"),
         ({"argv": ["x", "$WARRENER_RUN"]}, {}, "it uses WARRENER_RUN"),
         ({"defer": True}, {}, "it has defer"),
-        ({}, {"b": {"argv": ["x"], "cleanup": {"of": "a"}}}, "it has a cleanup task"),
         ({"needs": ["b"]}, {"b": call()}, "it needs b, which declares no outputs"),
         ({"needs": ["b"]}, {"b": step("x", cache=False)}, "it needs b, which is not cached"),
         (

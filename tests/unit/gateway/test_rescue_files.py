@@ -118,10 +118,9 @@ def test_switch_runs_again_if_saved_output_matches_no_case(output: Json) -> None
 
 
 CALL = {"call": {"function": "demo.f"}}
-TASKS_WITH_CLEANUP = {
+TASKS_WITH_MAPS = {
     "make": CALL,
     "use": {**CALL, "needs": ["make"]},
-    "drop": {**CALL, "cleanup": {"of": "make"}},
     "list": {**CALL, "for_each": [1, 2]},
     "cut": {**CALL, "needs": [{"task": "list", "each": True}]},
     "other": CALL,
@@ -131,27 +130,24 @@ TASKS_WITH_CLEANUP = {
 @pytest.mark.parametrize(
     ("ends", "reused"),
     [
-        ({}, {"make", "use", "drop", "list", "cut", "other"}),
-        ({"use": TaskState.FAILED}, {"list", "cut", "other"}),
-        ({"cut": TaskState.FAILED}, {"make", "use", "drop", "other"}),
+        ({}, {"make", "use", "list", "cut", "other"}),
+        ({"use": TaskState.FAILED}, {"make", "list", "cut", "other"}),
+        ({"cut": TaskState.FAILED}, {"make", "use", "other"}),
     ],
 )
-def test_cleaned_up_task_is_not_reused_if_its_consumer_failed(ends: dict[str, TaskState], reused: set[str]) -> None:
-    states = {**dict.fromkeys(TASKS_WITH_CLEANUP, TaskState.SUCCEEDED), **ends}
-    started = {name for name, state in states.items() if state is not TaskState.SKIPPED}
-    assert list_completed_tasks(plan(TASKS_WITH_CLEANUP), states, started) == reused
+def test_map_is_not_reused_if_its_per_item_successor_failed(ends: dict[str, TaskState], reused: set[str]) -> None:
+    states = {**dict.fromkeys(TASKS_WITH_MAPS, TaskState.SUCCEEDED), **ends}
+    assert list_completed_tasks(plan(TASKS_WITH_MAPS), states) == reused
 
 
 def test_map_runs_again_if_its_per_item_successor_changed() -> None:
-    known = compute_task_digests(plan(TASKS_WITH_CLEANUP))
+    known = compute_task_digests(plan(TASKS_WITH_MAPS))
     stored = {
         "workflow": "w",
-        "tasks": {name: {"digest": known[name]} for name in TASKS_WITH_CLEANUP if name != "tell"},
+        "tasks": {name: {"digest": known[name]} for name in TASKS_WITH_MAPS if name != "tell"},
     }
-    revised = {**TASKS_WITH_CLEANUP, "cut": {**TASKS_WITH_CLEANUP["cut"], "call": {"function": "demo.g"}}}
-    assert get_reusable_outputs(plan(revised), stored).keys() == {"make", "use", "drop", "other"}
-    revised = {**TASKS_WITH_CLEANUP, "new": {**CALL, "needs": ["make"]}}
-    assert get_reusable_outputs(plan(revised), stored).keys() == {"list", "cut", "other"}
+    revised = {**TASKS_WITH_MAPS, "cut": {**TASKS_WITH_MAPS["cut"], "call": {"function": "demo.g"}}}
+    assert get_reusable_outputs(plan(revised), stored).keys() == {"make", "use", "other"}
 
 
 def plan_after_failure(
@@ -169,7 +165,7 @@ def plan_after_failure(
     written, outputs = {"workflow": "w", "tasks": tasks, **top}, outputs or {}
     old = planned(WorkflowDefinition.parse(add_all_generated_tasks(written, outputs)))
     known = compute_task_digests(old)
-    done = list_completed_tasks(old, dict.fromkeys(known, TaskState.SUCCEEDED) | {failed: TaskState.FAILED}, known)
+    done = list_completed_tasks(old, dict.fromkeys(known, TaskState.SUCCEEDED) | {failed: TaskState.FAILED})
     file = {"workflow": "w", "tasks": {name: {"digest": known[name], "output": outputs.get(name)} for name in done}}
     new = plan_rescue(WorkflowDefinition.parse({**written, "tasks": revised or tasks}), file, planned)
     return "".join(new.definition.task_names), "".join(new.done)
@@ -221,7 +217,6 @@ DELIVERS = {"stage": [{"from": "t", "to": "file:t"}]}
         ({"a": {"for_each": ["t"], "stage": [{"from": "file:t", "to": "{{ item }}"}]}, "z": job("a")}, ""),
         ({"a": job(), "z": {**DELIVERS, "needs": ["a"]}}, ""),
         ({"b": job(pip=[]), "z": job("b", pip=[])}, "b"),
-        ({"a": CALL, "b": job("a", outputs=["t"]), "c": {**CALL, "cleanup": {"of": "a"}}, "z": job("b")}, ""),
         ({"a": {**WRITES, "generates_tasks": True}, "b": {**CALL, "needs": ["a"]}, "z": job("a")}, ""),
         ({"a": WRITES, "z": {**CALL, "needs": ["a"]}}, "a"),
         ({"a": WRITES, "z": job("a", outputs=["u"])}, "a"),

@@ -129,7 +129,7 @@ def test_missing_sub_dag_file_is_reported(directory: Path) -> None:
 def test_unsupported_options_of_sub_dag_node_are_reported_per_line(directory: Path) -> None:
     text = "SUBDAG EXTERNAL A s.dag\nRETRY A 1 UNLESS-EXIT 2\nPRIORITY A 5\nABORT-DAG-ON A 0\nSCRIPT PRE A x $SUCCESS"
     found = list_remarks(import_text(directory, text, s_dag="JOB B a.sub"))
-    assert [line.split(": ")[1] for line in found] == ["partial", "partial", "unsupported", "partial"]
+    assert [line.split(": ")[1] for line in found] == ["unsupported", "partial", "unsupported", "partial"]
 
 
 def test_number_of_wrapper_workflows_for_sub_dag_scripts_is_limited(directory: Path) -> None:

@@ -60,22 +60,33 @@ def exit_code(dispatch: Dispatch) -> int:
 @pytest.mark.parametrize(
     ("lines", "failing", "expected"),
     [
+        (RETRY, "b", "a, b, b, succeeded"),
         (PRE + POST, "", "pre 0, a, b, post 0, succeeded"),
         (PRE + POST, "pre", "pre 0, failed"),
         (PRE + POST, "b", "pre 0, a, b, post 1, succeeded"),
         (PRE + POST, "post", "pre 0, a, b, post 0, failed"),
         (PRE + POST + RETRY + "PRE_SKIP S 5", "pre", "pre 0, succeeded"),
         (PRE + POST + RETRY, "pre", "pre 0, pre 1, a, b, post 0, succeeded"),
-        (PRE + POST + RETRY, "b post", "pre 0, a, b, post 1, pre 1, b, post 0, succeeded"),
-        (PRE + RETRY, "b", "pre 0, a, b, pre 1, b, succeeded"),
+        (PRE + POST + RETRY, "b post", "pre 0, a, b, post 1, pre 1, a, b, post 0, succeeded"),
+        (PRE + RETRY, "b", "pre 0, a, b, pre 1, a, b, succeeded"),
         (POST + RETRY, "post", "a, b, post 0, a, b, post 0, succeeded"),
-        (POST + RETRY, "b post", "a, b, post 1, b, post 0, succeeded"),
+        (POST + RETRY, "b post", "a, b, post 1, a, b, post 0, succeeded"),
     ],
 )
 def test_pre_and_post_scripts_run_around_each_try_of_sub_dag(
     harness: SchedulerHarness, tmp_path: Path, lines: str, failing: str, expected: str
 ) -> None:
     assert steps(harness, tmp_path, f"SUBDAG EXTERNAL S s.dag\n{lines}", failing) == expected
+
+
+@pytest.mark.parametrize(
+    ("lines", "rejected"), [(PRE + POST, []), (RETRY, []), (PRE + RETRY, [3]), (RETRY + POST, [2])]
+)
+def test_retry_that_would_repeat_finished_nodes_is_unsupported(tmp_path: Path, lines: str, rejected: list[int]) -> None:
+    for name, text in {**FILES, "x.dag": f"SUBDAG EXTERNAL S s.dag\n{lines}"}.items():
+        (tmp_path / name).write_text(text)
+    report = import_dag("x.dag", ConfinedFileReader(tmp_path)).report
+    assert [item.line.number for item in report if item.status == "unsupported"] == rejected
 
 
 @pytest.mark.parametrize(

@@ -54,7 +54,7 @@ def test_node_edge_and_retry_counts_match(name: str, nodes: int, edges: int, ret
 def test_commands_may_precede_definition_of_their_node() -> None:
     node = tasks("htcondor/job_dagman_cmd_order.dag")["NodeB"]
     assert {name: node[name] for name in ("needs", "retries", "group", "workflow")} == {
-        "needs": ["NodeA"], "retries": 3, "group": "Cat1", "workflow": "node-nodeb",
+        "needs": ["NodeA"], "retries": {"count": 3, "child": "fresh"}, "group": "Cat1", "workflow": "node-nodeb",
     }  # fmt: skip
 
 

@@ -40,14 +40,14 @@ OPERATOR_CANCEL_DETAIL = '{"by_operator":true}'
 """The `detail` of an operator's first cancel command. A cancel command without a detail is automatic."""
 
 
-def get_operator_cancel_detail(run: RunRow, *, keep_cleanup: bool = False) -> str:
+def get_operator_cancel_detail(run: RunRow, *, keep_finally: bool = False) -> str:
     """Return the `detail` JSON for an operator's command to cancel a run, which depends on any earlier cancel.
 
-    Only an operator's second cancel stops `finally` and `cleanup` tasks. Automatic cancels do not count, and neither
-    does a request that is repeated before the scheduler has acted on the first one. With `keep_cleanup`, the command
+    Only an operator's second cancel stops `finally` tasks. Automatic cancels do not count, and neither
+    does a request that is repeated before the scheduler has acted on the first one. With `keep_finally`, the command
     acts like a first cancel in any case.
     """
-    return CANCEL_ALL_DETAIL if run.cancelled_by_operator and not keep_cleanup else OPERATOR_CANCEL_DETAIL
+    return CANCEL_ALL_DETAIL if run.cancelled_by_operator and not keep_finally else OPERATOR_CANCEL_DETAIL
 
 
 class NewRunCommand(NamedTuple):

@@ -88,7 +88,7 @@ class RunRow:
     cancelled_by_operator: bool | None = None
     """Whether an operator has cancelled the run since it last started. Cleared when the run ends.
 
-    If so, an operator's next cancellation also stops `finally` and `cleanup` tasks.
+    If so, an operator's next cancellation also stops `finally` tasks.
     """
     stale_outputs: str | None = None
     """The ranges of tasks whose output files a rerun has made stale, as JSON."""
@@ -106,7 +106,7 @@ class RunRow:
     rerun_pending: bool | None = None
     """Whether tasks are being stopped for a rerun.
 
-    While they are, the run does not finish and starts no `cleanup` or `finally` tasks.
+    While they are, the run does not finish and starts no `finally` tasks.
     """
     retry_class: str | None = None
     """The class that provides the default `retries` instead of `task_class`. If empty, each task's own class does."""

@@ -5,7 +5,6 @@ graph.py                    the dependency graph: edges, cycles, and joins that 
 map_chains.py               finds the tasks that run for the items of another task
 file_dependencies.py        the dependencies that follow from inputs and outputs
 path_patterns.py            compares paths that contain wildcards and templates
-cleanup_tasks.py            the dependencies of cleanup tasks
 temporary_outputs.py        checks temporary outputs, and finds their readers
 file_conflicts.py           detects tasks that would write a file while other tasks read or write it
 converter_insertion.py      inserts converter tasks between external jobs with incompatible data formats

@@ -49,7 +49,6 @@ def apply_default_cache(
     if not any("cache" in task.data or _is_candidate(task, workflow) for task in tasks):
         return tasks
     numbers = {task.name: n for n, task in enumerate(tasks)}
-    cleaned_up = {task.cleanup_of for task in tasks}
     requested = workflow.default_cache if isinstance(workflow.default_cache, dict) else {}
     default = ResultCacheSpec.model_validate({"scope": "task", **requested}).model_dump(mode="json", exclude_none=True)
     needs: dict[int, list[int]] = {}
@@ -64,7 +63,7 @@ def apply_default_cache(
         ]
         cache = task.data.get("cache")
         if cache is None:
-            reason = _find_conflict(task, used, workflow, has_cleanup=task.name in cleaned_up)
+            reason = _find_conflict(task, used, workflow)
             reason = reason or _find_uncached_need(task, effects)
             if reason or task.kind is TaskKind.WORKFLOW:
                 tasks[n] = replace(task, uncached_reason=reason)
@@ -111,14 +110,13 @@ def _is_incoming(item: Json) -> bool:
     return isinstance(to, str) and not has_scheme(to) and not to.startswith(TEMPLATE_OPEN)
 
 
-def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowSpec, *, has_cleanup: bool) -> str:
+def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowSpec) -> str:
     """Return the first feature of a task that rules out caching it by default, or an empty string."""
     policy, variable = task.policy, find_attempt_variable(task.spec)
     conflicts = {
         "the workflow's defaults have cache: false": workflow.default_cache is False,
         "the task that runs its workflow is not cacheable": workflow.is_caller_uncached,
-        "it is a cleanup or finally task": policy.is_teardown,
-        "it has a cleanup task": has_cleanup,
+        "it is a finally task": policy.is_finally,
         "it has defer": "defer" in task.data,
         # The awaited values are part of a job's own key, but not of the keys in a sub-workflow.
         "it has awaits": task.kind is TaskKind.WORKFLOW and "awaits" in task.data,

@@ -33,7 +33,6 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.limits import LimitUse
-from warrener.workflows.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
 from warrener.workflows.planning.default_cache import apply_default_cache
 from warrener.workflows.planning.file_conflicts import find_file_conflicts
 from warrener.workflows.planning.file_dependencies import (
@@ -158,8 +157,6 @@ class WorkflowDefinition:
     classes: frozenset[str]
     """The task classes that its tasks and sub-workflows use."""
     concurrency: fields.RunConcurrencySpec | None
-    uses_cache: bool
-    """Whether any of its tasks requests `cache`, including the tasks of sub-workflows."""
     unbounded_groups: frozenset[str]
     """The groups without a `max` that its tasks belong to, including the tasks of sub-workflows."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
@@ -396,7 +393,7 @@ class WorkflowDefinition:
         return dict(zip(RUN_FIELDS, (run.id, timestamp, run.owner, self.name), strict=True))
 
 
-_JSON_FIELDS = ("name", "version", "digest", "finally_count", "on_failure", "groups", "total_task_count", "uses_cache")
+_JSON_FIELDS = ("name", "version", "digest", "finally_count", "on_failure", "groups", "total_task_count")
 _NAME_SET_FIELDS = ("classes", "unbounded_groups", "_uncached_tasks")
 
 
@@ -516,7 +513,6 @@ def _parse_definition(
         limits=_collect_limits(tasks, children),
         classes=classes.union(*(child.classes for child in children.values())),
         concurrency=workflow.concurrency,
-        uses_cache=_uses_cache(workflow.tasks, children),
         unbounded_groups=unbounded_groups.union(*(child.unbounded_groups for child in children.values())),
         _tasks=tasks,
         _graph=graph if graph is not None and graph.files.needs_params else None,
@@ -548,13 +544,6 @@ def _collect_limits(tasks: Sequence[ParsedTask], children: Mapping[str, Workflow
     own = {use for key in {task.plan.scheduling_key for task in tasks} for use in key.limits}
     own.update(use._replace(name=get_limit_family(use.name)) for task in tasks for use in task.plan.templated_limits)
     return frozenset(own).union(*(child.limits for child in children.values()))
-
-
-def _uses_cache(tasks: Sequence[TaskSpec], children: Mapping[str, WorkflowDefinition]) -> bool:
-    return any(
-        children[task.spec["name"]].uses_cache if task.kind is TaskKind.WORKFLOW else "cache" in task.data
-        for task in tasks
-    )
 
 
 def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowDefinition]) -> str:
@@ -687,11 +676,6 @@ def _build_graph(
                 problems.extend(validate_secret_params(given, child.params, path, workflow.params))
     if problems:
         return None
-    problems.extend(
-        find_cache_conflicts(
-            workflow.tasks, {name for name, sub_workflow in children.items() if sub_workflow.uses_cache}
-        )
-    )
     problems.extend(validate_finally_tasks(workflow.tasks, workflow.finally_tasks, edges))
     if problems:
         return None
@@ -702,7 +686,7 @@ def _build_graph(
 
 
 def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tuple[ParsedTask, ...]:
-    """Combine the declared, inferred and cleanup edges, check the complete graph, and return its tasks."""
+    """Combine the declared and inferred edges, check the complete graph, and return its tasks."""
     tasks, files, edges = _add_produced(graph), graph.files.by_task, [*graph.edges]
     for n, inferred in files.items():
         edges[n] = dict(sorted({**edges[n], **inferred.edges}.items()))
@@ -713,11 +697,9 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
     if problems:
         return ()
     edges = [make_generator_edge_neutral(task, own, graph.numbers) for task, own in zip(tasks, edges, strict=True)]
-    writers = {n: inferred.writers for n, inferred in files.items()}
     certain = {n: inferred.certain_writers for n, inferred in files.items()}
     tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, certain)
-    tasks, all_edges = add_cleanup_edges(tasks, edges, writers, problems)
-    tasks, all_edges = add_environment_edges(tasks, all_edges, graph.numbers)
+    tasks, all_edges = add_environment_edges(tasks, edges, graph.numbers)
     owners = _find_list_owners(files)
     parsed = _map_by_spec(
         tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph, owners), problems), problems
@@ -860,7 +842,7 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         stored = {name: stored[name] for name in _FOLLOWER_FIELDS if name in stored} | first
         stored |= {"also": others} if others else {}
     elif for_each.glob is not None:
-        in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally or task.policy.is_cleanup)
+        in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally)
         directory = {} if files.is_glob_produced else dict(graph.directory_fields)
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
         listing = {"pattern": stored.pop("over"), "in_run": in_run, "ignored": files.glob_ignored}

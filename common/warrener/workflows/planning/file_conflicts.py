@@ -89,7 +89,7 @@ def _format_item_conflict(task: TaskSpec, file: str) -> str:
 
 def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
     yield from (_FileUse(n, to, is_output=True) for _, to in _iter_staged_files(task) if not has_scheme(to))
-    if task.kind is not TaskKind.JOB or task.when is not None or task.cleanup_of is not None:
+    if task.kind is not TaskKind.JOB or task.when is not None:
         return
     for field in ("inputs", "outputs"):
         for text in task.spec.get(field, ()):
@@ -126,11 +126,7 @@ def _find_staging_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validat
 
 def _iter_staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
     """Yield the source and destination of each single file that a stage task copies to a fixed destination."""
-    items = (
-        task.spec.get("items")
-        if task.kind is TaskKind.STAGE and task.when is None and task.cleanup_of is None
-        else None
-    )
+    items = task.spec.get("items") if task.kind is TaskKind.STAGE and task.when is None else None
     for item in items if isinstance(items, list) else ():
         source, to = (item.get("from"), item.get("to")) if isinstance(item, dict) else (None, None)
         if not isinstance(source, str) or not isinstance(to, str) or to.endswith("/"):

@@ -139,8 +139,8 @@ def _find_unproduced_results(tasks: Sequence[TaskSpec], matcher: _FileMatcher) -
     uses = [*matcher.iter_inputs(len(tasks) - 1)]
     for use in () if matcher.parser.needs_params else uses:  # Otherwise this is checked when a run is planned.
         writers = [tasks[match.written.n].policy for match in matcher.iter_matches(use)]
-        if writers and all(policy.is_finally or policy.is_cleanup for policy in writers):
-            message = f"only a finally or cleanup task produces {use.path.text[:200]}, which is too late to publish it"
+        if writers and all(policy.is_finally for policy in writers):
+            message = f"only a finally task produces {use.path.text[:200]}, which is too late to publish it"
             yield ValidationProblem(use.path.location, f"{message}; deliver it with a stage task")
         elif not writers:
             outputs = [path.text for task in tasks for path in list_declared_paths(task, "outputs")]
@@ -443,9 +443,8 @@ class _EdgeBuilder:
                         self._results[n].produced = tuple(dict.fromkeys((*self._results[n].produced, path)))
 
     def _get_phase(self, n: int) -> int:
-        """Return 0 for a regular task, 1 for a cleanup task and 2 for a `finally` task, which run in this order."""
-        policy = self._tasks[n].policy
-        return 2 if policy.is_finally else int(policy.is_cleanup)
+        """Return 0 for a regular task and 1 for a `finally` task, which run in this order."""
+        return int(self._tasks[n].policy.is_finally)
 
     def _can_precede(self, match: _Match) -> bool:
         """Return whether the declared structure of the workflow lets the writer run before the reader."""
@@ -454,7 +453,7 @@ class _EdgeBuilder:
             return False  # A glob does not wait for the tasks that run for its own matches.
         if (reader_phase := self._get_phase(reader)) != (writer_phase := self._get_phase(writer)):
             return writer_phase < reader_phase
-        if self._tasks[reader].policy.is_cleanup or self._declared_order.is_before(reader, writer):
+        if self._declared_order.is_before(reader, writer):
             return False
         return not self._are_exclusive(reader, writer)
 
@@ -525,7 +524,7 @@ class _EdgeBuilder:
         result.produced = self._list_produced(n, matches)
         result.is_glob_produced = any(match.read.is_glob and self._is_produced(match) for match in matches)
         result.temporary_writers = self._find_temporary_writers(n, matches)
-        # A `finally` or cleanup task waits for the tasks of earlier phases without ordinary edges.
+        # A `finally` task waits for the regular tasks without ordinary edges.
         matches = [match for match in matches if self._get_phase(match.written.n) == self._get_phase(n)]
         conditions = self._choose_conditions(n, matches)
         read_whole = {match.written.n for match in matches if not match.is_same_item}

@@ -416,7 +416,7 @@ def build_edges(
                 problems.extend(validate_switch_cases(workflow.tasks[numbers[name]], condition, need_path))
         elif len(problems) <= MAX_PROBLEMS:
             problems.append(ValidationProblem(need_path, f"there is no task '{name}'", name, numbers))
-    for name in sorted(states - {task.cleanup_of, *(need.task for need in task.needs)}):
+    for name in sorted(states - {need.task for need in task.needs}):
         message = f"tasks.{name}.state: add '{name}' to needs, with the outcome to wait for: {{task: {name}, on: …}}"
         problems.append(ValidationProblem(task.task_path, message))
     return dict(sorted(found.items())) if len(found) > 1 else found

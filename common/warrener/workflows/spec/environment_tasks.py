@@ -113,8 +113,8 @@ def _validate_container_job(job: TaskSpec) -> Iterator[ValidationProblem]:
 
 
 def _build_name(field: str, request: Mapping[str, Json], job: TaskSpec) -> str:
-    # Cleanup and `finally` jobs run even after a cancellation, so their env tasks must do so too.
-    key = [request, job.scheduling_key.site, job.policy.is_finally, job.policy.is_cleanup]
+    # `finally` jobs run even after a cancellation, so their env tasks must do so too.
+    key = [request, job.scheduling_key.site, job.policy.is_finally]
     return f"{GENERATED_TASK_PREFIX}{field}-{hashlib.sha256(json.dumps(key, sort_keys=True).encode()).hexdigest()[:10]}"
 
 
@@ -152,7 +152,7 @@ def _build_task(
         retries=RetryPolicy().model_copy(update={"count": retry.count, "delay": retry.delay}),
         **{
             field: getattr(first.policy, field)
-            for field in ("is_finally", "is_cleanup", "task_class", "run_site", "on_site_lost", "outer_workflows")
+            for field in ("is_finally", "task_class", "run_site", "on_site_lost", "outer_workflows")
         },
     )
     key = SchedulingKey(get_target_queue(TaskKind.ENV, request.get("target")), site=first.scheduling_key.site)

@@ -224,13 +224,6 @@ def _validate_condition(value: Json) -> str | bool:
 WhenCondition = Annotated[str | bool, PlainValidator(_validate_condition, json_schema_input_type=str | bool)]
 
 
-class CleanupTaskSpec(SpecModel):
-    """The `cleanup` field of a task."""
-
-    of: str = Field(min_length=1, max_length=128)
-    """The name of the task to clean up after."""
-
-
 class ApprovalGateSpec(ApprovalPolicy):
     """The `approve` field of a task."""
 
@@ -290,8 +283,6 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """The name of the task that added this one. Warrener sets this field."""
     repeat: RepeatSpec | None = None
     """Runs the task in a loop. Templates can use `iteration` and `previous_output`."""
-    cleanup: CleanupTaskSpec | None = None
-    """Makes this a cleanup task, which runs after the named task and all its direct dependents have finished."""
     group: str | None = Field(default=None, min_length=1, max_length=128)
     """The task's group. The top-level `groups` limits how many of its tasks run concurrently."""
     description: str = ""
@@ -333,8 +324,6 @@ class TaskSpec:
     """The expression that decides whether the task runs."""
     for_each: ForEachSpec | None = None
     """The items that the task runs for."""
-    cleanup_of: str | None = None
-    """The name of the task that this task cleans up after."""
     repeat: RepeatSpec | None = None
     inherits_items: bool = False
     """Whether the task has no `for_each` of its own, but a copy of that of a map which it follows item by item."""

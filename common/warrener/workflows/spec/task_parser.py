@@ -28,7 +28,7 @@ from warrener.core.validation_messages import (
     list_public_fields,
     suggest_name,
 )
-from warrener.scheduling.joins import FAILURE_CONDITIONS, JoinMode
+from warrener.scheduling.joins import FAILURE_CONDITIONS
 from warrener.scheduling.limits import merge_limit_uses
 from warrener.scheduling.retries import RetryPolicy, RetryResourceGrowth
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -348,7 +348,6 @@ class TaskParser:
             ValidationProblem((*path, field), message)
             for field, message in _find_conflicts(task, kind, is_finally=is_finally)
         )
-        cleanup_of = None if task.cleanup is None else task.cleanup.of
         return TaskSpec(
             name,
             kind,
@@ -360,7 +359,6 @@ class TaskParser:
             policy,
             when,
             for_each,
-            cleanup_of,
             task.repeat,
             explicit_fields=frozenset(task.model_fields_set & {"priority", "retries"}),
             data=data,
@@ -476,8 +474,6 @@ def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -
         yield "repeat", "allowed only for jobs, environment, stage, call and workflow, and not together with for_each"
     if task.generates_tasks and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
         yield "generates_tasks", "cannot be combined with for_each, repeat, a switch or an approval task"
-    if task.cleanup and is_finally:
-        yield "cleanup", "a task cannot be both a cleanup task and a finally task"
 
 
 def _get_cache_key(raw: Json) -> str:
@@ -512,11 +508,10 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         on_site_lost=task.on_site_lost,
         allows_cross_site=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
         once=spec.get("once") is True,
-        join=JoinMode.NONE_FAILED if task.cleanup else task.join,
+        join=task.join,
         handles_failure=task.handles_failure,
         allow_failure=task.allow_failure,
         is_finally=is_finally,
-        is_cleanup=task.cleanup is not None,
         repeats=task.repeat is not None,
         generates_tasks=task.generates_tasks,
         continue_exit=_get_continue_exit_code(spec),

@@ -359,7 +359,7 @@ def _build_publish_task(header: WorkflowFieldsSpec, problems: list[ValidationPro
 
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
     """Append the workflow's top-level `awaits` conditions to those of a task, unless it depends on other tasks."""
-    if task.needs or task.policy.is_finally or task.cleanup_of is not None or task.name == PUBLISH_TASK_NAME:
+    if task.needs or task.policy.is_finally or task.name == PUBLISH_TASK_NAME:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
     return replace(task, spec=dict(task.spec), data=data, policy=task.policy.model_copy(update={"uses_events": True}))

@@ -1,10 +1,7 @@
 """Builds the shell commands for a node's job and scripts. They run in the directory that DAGMan would use.
 
 A sub-DAG node with scripts becomes a small workflow with the tasks `pre`, `dag` and `post`. DAGMan retries the whole
-node, whereas a Warrener retry resumes a sub-workflow at its failed tasks. However, a task that has been cleaned up runs
-again, together with all downstream tasks, so the workflow has a no-op cleanup task, `restart`, for its first step. As a
-result, both scripts run on every attempt, a failed sub-DAG resumes, and a sub-DAG that its POST script rejected starts
-from scratch.
+node, so that workflow starts from the beginning on each attempt.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import POSIX_SHEBANG
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import SourceLocation
-from warrener_plugins.importers.base import NOOP_JOB, ImportReport, LineImportStatus, build_failing_job
+from warrener_plugins.importers.base import ImportReport, LineImportStatus, build_failing_job
 from warrener_plugins.importers.dagman import submit_description
 from warrener_plugins.importers.dagman.flattening import FlattenedDagNode
 from warrener_plugins.importers.dagman.models import (
@@ -63,7 +60,7 @@ _COUNT_RESOURCES = {"request_cpus": "cpus", "request_gpus": "gpus"}
 
 @dataclass(frozen=True, slots=True)
 class DagNodeJobBuilder:
-    """Builds the Warrener `job` section for one DAGMan node from its HTCondor submit description."""
+    """Builds the Warrener job for one DAGMan node from its HTCondor submit description."""
 
     graph_node: FlattenedDagNode
     description: CondorSubmitDescription
@@ -81,7 +78,7 @@ class DagNodeJobBuilder:
         return None
 
     def build(self) -> dict[str, Json]:
-        """Return the `job` section. A job without an executable fails, as it does in HTCondor."""
+        """Return the job. A job without an executable fails, as it does in HTCondor."""
         node = self.graph_node.node
         executable = self._get_value("executable")
         if not executable:
@@ -196,7 +193,9 @@ def build_script(
     has_pre = graph_node.dag.get_option(graph_node.node, "PRE", DagNodeScript) is not None
     known = {
         "$JOB": graph_node.name,
-        "$RETRY": submit_description.RETRY_PLACEHOLDER,
+        "$RETRY": submit_description.DAG_RETRY_PLACEHOLDER
+        if graph_node.sub_dag
+        else submit_description.RETRY_PLACEHOLDER,
         "$JOBID": submit_description.JOB_PLACEHOLDER,
         "$CLUSTERID": submit_description.JOB_PLACEHOLDER,
         "$NODE": graph_node.name,
@@ -269,6 +268,7 @@ def _quote_executable(executable: str, submit_dir: str, directory: str) -> str:
 
 
 _RETURN_ENV: dict[str, Json] = {"DAG_RETURN": "{{ 0 if tasks.dag.state == 'succeeded' else 1 }}"}
+_RETRY_ENV: dict[str, Json] = {"DAG_RETRY": "{{ params.attempt - 1 }}"}
 _NO_EXIT_CODE_REASON = "an imported sub-DAG node has no exit code"
 
 
@@ -281,26 +281,16 @@ def wrap_with_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Jso
     """Return a definition that runs a sub-workflow between the node's `before` and `after` scripts."""
     tasks: dict[str, Json] = {}
     if before := parts.get("before"):
-        tasks["pre"] = {"shell": before["shell"], "env": dict(DAG_DIR_ENV)}
+        tasks["pre"] = {"shell": before["shell"], "env": DAG_DIR_ENV | _RETRY_ENV}
         if "skip_exit" in before:
             tasks["pre"]["abort_on"] = {"exit": before["skip_exit"], "as": "succeeded"}
     tasks["dag"] = build_sub_workflow_task(workflow)
-    if before:  # DAGMan keeps the finished nodes of a failed sub-DAG, even though its PRE script runs again.
-        tasks["dag"] = {"needs": ["pre"], "retries": {"child": "always_resume"}, **build_sub_workflow_task(workflow)}
+    if before:
+        tasks["dag"]["needs"] = ["pre"]
     if after := parts.get("after"):
-        job = {"shell": after["shell"], "env": DAG_DIR_ENV | _RETURN_ENV}
-        # A cleanup task waits only for direct dependents, so `post` must also depend on `pre`.
-        needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
-        tasks["post"] = {"needs": needs, "handles_failure": True, **job}
-    first = next(iter(tasks))
-    tasks["restart"] = {
-        "description": f"Makes a retry restart from {first}",
-        "cleanup": {"of": first},
-        **NOOP_JOB,
-    }
-    if not before:  # A failed sub-DAG is retried in any case, and must keep its finished nodes.
-        tasks["restart"]["when"] = "tasks.dag.state == 'succeeded'"
-    return {"tasks": tasks}
+        job = {"shell": after["shell"], "env": DAG_DIR_ENV | _RETRY_ENV | _RETURN_ENV}
+        tasks["post"] = {"needs": [{"task": "dag", "on": "done"}], "handles_failure": True, **job}
+    return {"params": {"attempt": 1}, "tasks": tasks}
 
 
 def report_sub_dag_limits(graph_node: FlattenedDagNode, report: ImportReport) -> None:
@@ -323,6 +313,9 @@ def report_sub_dag_limits(graph_node: FlattenedDagNode, report: ImportReport) ->
         report.set_status(
             priority[0], LineImportStatus.PARTIAL, "the priority is not added to the priorities inside the sub-DAG"
         )
-    post = dag.get_option(node, "POST", DagNodeScript)
-    if retries and post and "$RETRY" in post[1].command.split() and dag.get_option(node, "PRE", DagNodeScript):
-        report.set_status(post[0], LineImportStatus.PARTIAL, "$RETRY does not count attempts whose PRE script failed")
+    if retries and retries[1].times and any(dag.get_option(node, key, DagNodeScript) for key in ("PRE", "POST")):
+        reason = (
+            "a retry of a sub-DAG with scripts would repeat its finished nodes, which DAGMan keeps; "
+            "move RETRY or the scripts to nodes inside the sub-DAG"
+        )
+        report.set_status(retries[0], LineImportStatus.UNSUPPORTED, reason)

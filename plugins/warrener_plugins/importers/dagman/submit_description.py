@@ -31,13 +31,15 @@ _MAX_EXPANSION_ROUNDS = 32
     DAG_RETURN_PLACEHOLDER,
     STATUS_PLACEHOLDER,
     FAILED_PLACEHOLDER,
-) = map(chr, range(1, 8))
+    DAG_RETRY_PLACEHOLDER,
+) = map(chr, range(1, 9))
 _PLACEHOLDER_EXPANSIONS = {
     RETRY_PLACEHOLDER: '"$((WARRENER_ATTEMPT - 1))"',
     JOB_PLACEHOLDER: '"$WARRENER_RUN.$WARRENER_TASK"',
     RUN_PLACEHOLDER: '"$WARRENER_RUN"',
     RETURN_PLACEHOLDER: '"$WARRENER_MAIN_EXIT"',
     DAG_RETURN_PLACEHOLDER: '"$DAG_RETURN"',
+    DAG_RETRY_PLACEHOLDER: '"$DAG_RETRY"',
     STATUS_PLACEHOLDER: '"$DAG_STATUS"',
     FAILED_PLACEHOLDER: '"$DAG_FAILED_COUNT"',
 }
@@ -55,7 +57,7 @@ BUILT_IN_MACROS = {
     "dollar": "$",
 }
 """The predefined macros, which are the same for every node until its variables override them."""
-_PLACEHOLDER_PATTERN = re.compile("([\x01-\x07])")
+_PLACEHOLDER_PATTERN = re.compile("([\x01-\x08])")
 _INNERMOST_MACRO_PATTERN = re.compile(r"(?<!\$)\$\(([^()$]*)\)")
 _UNSUPPORTED_MACRO_PATTERN = re.compile(r"\$\$\([^()]{0,40}\)?|\$[A-Za-z]{1,40}\([^()]{0,40}\)?")
 

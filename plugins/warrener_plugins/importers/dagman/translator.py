@@ -122,7 +122,7 @@ class DagTranslator:
 
     def _add_directory_param(self, definition: dict[str, Json]) -> dict[str, Json]:
         directory = {"type": "string", "default": str(self.directory.path), "description": "The directory of the DAG"}
-        return {"params": {"source_dir": directory}, **definition}
+        return {"params": {"source_dir": directory, **definition.pop("params", {})}, **definition}
 
     def charge_script_bytes(self, *scripts: str) -> None:
         """Add generated shell scripts to the workflow's size. Raise `InvalidWorkflowError` if it becomes too large."""
@@ -209,7 +209,9 @@ class _DagTaskBuilder:
         if node.node_type is DagNodeType.FINAL and self._has_work:
             task["sets_result"] = True
         return task | (
-            self._build_sub_dag(graph_node, graph_node.sub_dag) if graph_node.sub_dag else self._build_job(graph_node)
+            self._build_sub_dag(graph_node, graph_node.sub_dag, task.get("retries", 0))
+            if graph_node.sub_dag
+            else self._build_job(graph_node)
         )
 
     def _build_needs(self, graph_node: FlattenedDagNode) -> list[Json]:
@@ -291,13 +293,16 @@ class _DagTaskBuilder:
             self._report.set_status(skip[0], LineImportStatus.IGNORED, "the node has no PRE script")
         return parts
 
-    def _build_sub_dag(self, graph_node: FlattenedDagNode, dag: ParsedDagFile) -> dict[str, Json]:
+    def _build_sub_dag(self, graph_node: FlattenedDagNode, dag: ParsedDagFile, retries: int) -> dict[str, Json]:
         """Return the task fields for a node that runs a sub-DAG, including its scripts."""
         report_sub_dag_limits(graph_node, self._report)
         name = self._translator.translate_sub_dag(dag)
         if parts := self._build_scripts(graph_node):
             self._translator.charge_script_bytes(*_list_scripts(parts))
             name = self._translator.add_workflow(f"node {graph_node.name}", wrap_with_scripts(name, parts))
+            task = build_sub_workflow_task(name)
+            task["params"]["attempt"] = "{{ attempt }}"
+            return task | {"retries": {"count": retries, "child": "fresh"}}
         return build_sub_workflow_task(name)
 
     def _build_job(self, graph_node: FlattenedDagNode) -> dict[str, Json]:

@@ -378,7 +378,7 @@ def cancel(
 ) -> None:
     """Cancel runs and stop their tasks.
 
-    Cleanup and `finally` tasks still run. Cancel a second time to stop them too.
+    `finally` tasks still run. Cancel a second time to stop them too.
     """
     with open_client() as client:
         run_ids, exit_code = _cancel_runs(client, runs, reason)

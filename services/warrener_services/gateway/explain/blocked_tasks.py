@@ -198,8 +198,6 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explana
     total = task.unmet_needs if len(missing) == len(upstream) else 0
     policy, listed = task.policy, _format_task_states(missing, total)
     summary = f"Waiting for {missing[0].name}" if len(missing) == 1 else "Waiting for upstream tasks"
-    if policy.is_cleanup:
-        return Explanation(summary, f"It is a cleanup task and is waiting for {listed} to finish.")
     if policy.join is JoinMode.ANY and len(missing) > 1:
         return Explanation(
             summary, f"It is waiting for any one of {listed} to finish with the required outcome (`join: any`)."

@@ -122,8 +122,7 @@ async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Jso
         maps = {item.n for item in tx.maps.list_with_items(row.id)}
         tasks = {task.name: task for task in tx.tasks.list_by_run(row.id, collapse_maps=True)}
         states = {name: task.state for name, task in tasks.items() if TaskFlag.OUTDATED not in task.flags}
-        started = {name for name, task in tasks.items() if task.has_executed or task.n in maps}
-        completed = [tasks[name] for name in list_completed_tasks(plan, states, started)]
+        completed = [tasks[name] for name in list_completed_tasks(plan, states)]
         outputs = {
             task.name: list_item_outputs(tx, task.ref) if task.n in maps else get_task_output(task)
             for task in completed

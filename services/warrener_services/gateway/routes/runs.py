@@ -75,9 +75,9 @@ _DEBOUNCE_S = 0.05
 """How long to wait after a run's first change, so that one response includes the changes that follow it."""
 _BATCHING_PER_RUN_S = 0.0001
 """How long a request for the results of many runs collects them, per run. A single result is returned immediately."""
-_KeepCleanupParam = Annotated[
+_KeepFinallyParam = Annotated[
     bool,
-    Query(description="Let `finally` and `cleanup` tasks continue even if the run has already been cancelled."),
+    Query(description="Let `finally` tasks continue even if the run has already been cancelled."),
 ]
 _WaitParam = Annotated[
     float, Query(ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to delay the response.")
@@ -320,7 +320,7 @@ async def cancel(
         SanitizeForStorage,
     ] = "",
     *,
-    keep_cleanup: _KeepCleanupParam = False,
+    keep_finally: _KeepFinallyParam = False,
 ) -> RunView:
     """Cancel a run. The response is sent once the command is committed or, with `wait_s`, once the run has finished.
 
@@ -332,7 +332,7 @@ async def cancel(
         row = find_run(tx, run)
         if problem := _check_cancel(tx, row):
             raise ConflictError(problem)
-        detail = get_operator_cancel_detail(row, keep_cleanup=keep_cleanup)
+        detail = get_operator_cancel_detail(row, keep_finally=keep_finally)
         command = NewRunCommand(
             row.id, "cancel", now, reason or None, detail, None if caller.is_built_in else caller.user
         )
@@ -356,13 +356,13 @@ async def cancel(
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
 async def cancel_many(
-    request: BulkCommandRequest, gateway: GatewayDep, *, keep_cleanup: _KeepCleanupParam = False
+    request: BulkCommandRequest, gateway: GatewayDep, *, keep_finally: _KeepFinallyParam = False
 ) -> list[BulkCommandResult]:
     """Cancel several runs. The response is sent once all commands are committed in one transaction.
 
     The result for a run that has already finished contains a `problem`.
     """
-    get_detail = partial(get_operator_cancel_detail, keep_cleanup=keep_cleanup)
+    get_detail = partial(get_operator_cancel_detail, keep_finally=keep_finally)
     return await _submit_bulk_command(gateway, "cancel", request, _check_cancel, get_detail)
 
 

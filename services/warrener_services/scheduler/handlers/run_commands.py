@@ -56,7 +56,6 @@ from warrener_services.scheduler.lifecycle.rerun import (
     load_run_graph,
     reject_active_tasks,
     reject_removed_items,
-    reject_replaced_item,
     reopen_tasks,
     select_fresh_maps,
 )
@@ -253,7 +252,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     cancel_all, by_operator = bool(options.get("everything")), bool(options.get("by_operator"))
     if by_operator:
         run.cancelled_by_operator = True
-    # Cancelling ends a pause, so that `finally` and cleanup tasks can start. A pause of the parent run still applies.
+    # Cancelling ends a pause, so that `finally` tasks can start. A pause of the parent run still applies.
     if run.paused_at is not None and (by_operator or cancel_all or run.parent not in tick.state.runs.paused):
         end_pause(tick, run)
     is_expanded = run.state != RunState.ACCEPTED
@@ -424,17 +423,14 @@ def _rerun_irreproducible(tick: Tick, run: RunRow, graph: RunGraph) -> bool:
 
 
 def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) -> set[int]:
-    """Return the tasks to rerun without their downstream tasks, adding the cleanup and `finally` tasks needed.
+    """Return the tasks to rerun without their downstream tasks, adding the `finally` tasks.
 
     Raises:
         InvalidStateError: If a downstream task is still active.
     """
-    rerun = graph.add_required_tasks(rerun)
+    rerun = rerun if graph.are_all_final_tasks(rerun) else rerun | graph.final_tasks
     downstream = graph.collect_downstream(named) - rerun
-    started = [graph.rows[n] for n in sorted(downstream & graph.started_cleanups)]
-    if using := graph.list_active(downstream) or [
-        row for row in started if row.tries and row.state not in FINAL_TASK_STATES
-    ]:
+    if using := graph.list_active(downstream):
         advice = "wait for it to finish, or rerun both with `--from` and `--cancel`"
         raise InvalidStateError(
             f"{using[0].name} is {using[0].state}, and is downstream of a task that would be rerun; {advice}"
@@ -512,7 +508,6 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             raise InvalidStateError("the run is being archived or deleted")
         reject_removed_items(tick, graph, [row.n])
         ended, (rerun, partial_maps) = graph.rows[row.n], add_parent_maps(graph, graph.collect_downstream({row.n}))
-        reject_replaced_item(graph, ended, rerun)
         reject_active_tasks(graph.list_active(rerun))
         if graph.depends_on_cancelling(rerun):
             return False

@@ -25,7 +25,7 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     """Cancel an unfinished task, and store the reason as its message.
 
     A task with a child run finishes when that run does, and a map finishes when its items do. With `include_teardown`,
-    the child run's cleanup and `finally` tasks are cancelled too.
+    the child run's `finally` tasks are cancelled too.
     """
     old_state = row.state
     open_map = tick.state.maps.get(row.ref)

@@ -50,7 +50,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
     elif row.can_resume and previous.state in _ACTIVE_STATES:
         _defer_to_child(tick, row, previous)  # An operator has already retried the child run.
     elif _find_active_child(tick, row) is not None and not (row.can_resume and previous.state in FINAL_RUN_STATES):
-        # An operator has restarted the previous child run. It must finish first, or its cleanup tasks could interfere
+        # An operator has restarted the previous child run. It must finish first, or its `finally` tasks could interfere
         # with the new run.
         _request_cancel(tick, previous, _PARENT_RERUN_REASON)
         tick.tasks.mark_dirty(row)

@@ -119,7 +119,7 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
         return False
     helper = _load_task(tick, builder, builder.wait_state.helper)
     if tick.can_add_tasks and (helper is None or helper.state in FINAL_TASK_STATES):
-        policy = builder.policy.model_copy(update={"is_finally": False, "is_cleanup": builder.policy.is_teardown})
+        policy = builder.policy.model_copy(update={"is_finally": False, "survives_cancel": builder.policy.is_teardown})
         spec, key = _build_spec(builder, is_pinned=True), builder.scheduling_key.planned
         helper = add_helper(tick, builder, RECREATE_SUFFIX, spec, policy, key=key)
         helper.kind = TaskKind.ENV

@@ -68,7 +68,6 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         allow_failure=True,
         repeats=True,
         is_finally=item_policy.is_finally,
-        is_cleanup=item_policy.is_cleanup,
         on_site_lost=item_policy.on_site_lost,
         is_confinable=item_policy.is_confinable or map_task.run in tick.state.runs.sites,
     )

@@ -25,7 +25,7 @@ from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
-from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
+from warrener.scheduling.joins import ON_EACH, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
 from warrener.workflows.planning.revision import group_generated_tasks
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
@@ -125,70 +125,19 @@ class RunGraph:
         """The `finally` tasks, which start after all other tasks have finished."""
         return {n for n, row in self.rows.items() if row.parent is None and row.policy.is_finally}
 
-    @property
-    def started_cleanups(self) -> set[int]:
-        """The cleanup tasks that have started, directly or through an item, and were not later skipped as unnecessary.
-
-        A cleanup task that is waiting for its dependencies again is excluded, because it was reopened together with the
-        task that it cleans up after.
-        """
-        executed = [
-            row
-            for row in self.rows.values()
-            if row.has_executed and is_cleanup(row) and not is_reader(row) and not is_helper(row)
-        ]
-        started = {row.n for row in executed} | {row.parent for row in executed if row.parent is not None}
-        started = {n for n in started if not is_joining(self.rows[n])}
-        return {n for n in started if (self.rows[n].state, self.rows[n].cause) != (TaskState.SKIPPED, SkipReason.NEED)}
-
-    @property
-    def torn_down(self) -> set[int]:
-        """The tasks whose cleanup task has started."""
-        started = self.started_cleanups
-        return {need for need, n, condition in self.needs if condition == ON_STARTED and n in started}
-
     def are_all_final_tasks(self, tasks: Iterable[int]) -> bool:
         """Return whether all of these tasks are `finally` tasks or items of one."""
         return all(self.rows[n].policy.is_finally for n in tasks)
 
     def collect_downstream(self, tasks: Iterable[int]) -> set[int]:
         """Return these tasks and everything downstream of them, including the `finally` tasks."""
-        final_tasks, started_cleanups = self.final_tasks, self.started_cleanups
         downstream: dict[int, list[int]] = defaultdict(list)
-        for need, n, condition in self.needs:
+        for need, n, _ in self.needs:
             downstream[need].append(n)
-            if condition == ON_STARTED and n in started_cleanups:
-                downstream[n].append(need)  # A resource that was cleaned up must be created again.
         start = set(tasks)
         return find_downstream(
-            start if self.are_all_final_tasks(start) else start | final_tasks, downstream.__getitem__
+            start if self.are_all_final_tasks(start) else start | self.final_tasks, downstream.__getitem__
         )
-
-    def add_required_tasks(self, tasks: set[int]) -> set[int]:
-        """Return these tasks plus the setup, cleanup and `finally` tasks that must be rerun with them."""
-        return tasks if self.are_all_final_tasks(tasks) else self.add_cleaned_up_tasks(tasks) | self.final_tasks
-
-    def add_cleaned_up_tasks(self, tasks: set[int]) -> set[int]:
-        """Return these tasks, the cleanup tasks that depend on them, and the setup tasks already cleaned up after.
-
-        Those setup tasks must create their resources again. The tasks between a setup task and the task that uses its
-        resource are included, because they enforce the order of the two.
-        """
-        followers: dict[int, list[int]] = defaultdict(list)
-        needs: dict[int, list[int]] = defaultdict(list)
-        for need, n, _ in self.needs:
-            followers[need].append(n)
-            needs[n].append(need)
-        started, cleanups = self.started_cleanups, {n for n, row in self.rows.items() if is_cleanup(row)}
-        creator = {n: need for need, n, condition in self.needs if condition == ON_STARTED and n in started}
-        work = tasks - cleanups
-        while True:
-            found = find_downstream(work, lambda n: cleanups.intersection(followers[n]))
-            recreated = {creator[n] for n in found & creator.keys()}
-            between = find_downstream(recreated, followers.__getitem__) & find_downstream(work, needs.__getitem__)
-            if recreated | between <= work:
-                return tasks | found
-            work |= recreated | between
 
     def group_items_by_map(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
         """Return the map items among these tasks, grouped by the task number of their map."""
@@ -230,11 +179,6 @@ def _is_stopping(row: TaskRow) -> bool:
     )
 
 
-def is_cleanup(row: TaskRow) -> bool:
-    """Return whether a task is a cleanup task."""
-    return row.policy.is_cleanup
-
-
 def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for it to finish") -> None:
     """Raise `InvalidStateError` if any task that would be rerun is still active."""
     if busy:
@@ -256,14 +200,6 @@ def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> N
             raise InvalidStateError(
                 f"{row.name} is no longer an item of {map_task.name}; rerun {map_task.name} instead"
             )
-
-
-def reject_replaced_item(graph: RunGraph, item: TaskRow, rerun: set[int]) -> None:
-    """Raise `InvalidStateError` if a map item cannot be skipped alone, because its map would recompute all items."""
-    if item.parent is not None and item.parent in rerun & find_maps_to_relist(graph, rerun, ()):
-        name = graph.rows[item.parent].name
-        message = f"a task upstream of {name} was cleaned up, so it would run again along with all items of {name}"
-        raise InvalidStateError(f"{item.name} cannot be skipped on its own: {message}; skip all of {name}, or rerun")
 
 
 def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
@@ -379,7 +315,7 @@ def reopen_tasks(
     after_overrides = (n for need, n, _ in needs if need in overrides)  # A skipped map no longer has any items.
     relisted = find_maps_to_relist(graph, rerun, {*respecified, *after_overrides})
     # No work of these tasks is kept, not even the succeeded items of a map.
-    discarded = {*named, *graph.torn_down} & rerun
+    discarded = set(named) & rerun
     rerun = rerun | _reopen_maps(
         tick, graph, rerun, relisted, skipped=overrides.keys(), partial_maps=partial_maps, discarded=discarded
     )
@@ -466,15 +402,10 @@ def _reset_resume_points(tick: Tick, graph: RunGraph, rerun: set[int], discarded
     followers = {n for need, n, _ in graph.needs if need in rerun}
     if not graph.are_all_final_tasks(rerun):
         followers |= graph.final_tasks
-    downstream = {n for n in _find_downstream(graph, followers, lambda *_: True) if not _always_resumes(rows[n])}
+    downstream = _find_downstream(graph, followers, lambda *_: True)
     for n in sorted(not_retried | downstream):
         if not _is_active(rows[n]):
             tick.tasks.reset_resume_point(rows[n])
-
-
-def _always_resumes(row: TaskRow) -> bool:
-    is_unfinished = row.kind == TaskKind.WORKFLOW and row.state is not TaskState.SUCCEEDED
-    return is_unfinished and row.policy.retries.child == "always_resume"
 
 
 def _restart_task(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:

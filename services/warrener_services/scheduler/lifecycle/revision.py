@@ -157,8 +157,6 @@ def revise_run(
             {*rerun, *(rows[name].n for name in changed_work & started if not overrides)}
         )
     opened |= _find_builders_to_reopen(revision, new_graph, opened)
-    if (torn_down := new_graph.torn_down - opened) and torn_down & (needed := new_graph.add_cleaned_up_tasks(opened)):
-        opened = needed  # A new or changed task uses a resource that was already cleaned up.
     keeps_outcome = rerun is None
     if new_graph.final_tasks and (run.final_task_count is None or run.finished_at) and opened - new_graph.final_tasks:
         opened |= new_graph.final_tasks  # The run has more work to do, so its `finally` tasks must run again.
@@ -480,10 +478,6 @@ def _update_edges(tick: Tick, run: RunRow, before: RunGraph, after: RunGraph) ->
         followers[need].append((on, after.rows[n]))
     tick.runs.revised_edges[run.id] = followers
     for n, row in after.rows.items():
-        # A started task keeps its spec, but a newly added cleanup task must still be notified when it finishes.
-        cleaned = not row.policy.has_cleanup and any(entry.policy.is_cleanup for _, entry in followers[n])
-        if cleaned:
-            tick.tasks.replace_policy(row, row.policy.model_copy(update={"has_cleanup": True}))
         if row.parent is None and row.fanout != len(followers[n]):
             row.fanout = len(followers[n])
             tick.tasks.replace_spec(row, row.spec, templated=row.templated)

@@ -67,7 +67,7 @@ def can_keep_items(row: TaskRow, source: TaskRow) -> bool:
         and get_item_source(old) == get_item_source(new)
         and new["task_numbers"].items()
         <= old["task_numbers"].items()  # Any other dependency may not have finished yet.
-        and (row.policy.is_finally, row.policy.is_cleanup) == (source.policy.is_finally, source.policy.is_cleanup)
+        and row.policy.is_finally == source.policy.is_finally
     )
 
 

@@ -23,7 +23,6 @@ from warrener.scheduling.joins import (
     CORRUPT_CONDITION,
     FAILURE_CONDITIONS,
     ON_EACH,
-    ON_STARTED,
     DependencyVerdict,
     EdgeCondition,
     JoinDecision,
@@ -60,8 +59,6 @@ from warrener_services.scheduler.lifecycle.waits import assign_defer_token, chec
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
-
-_CLEANUP_RECHECK = timedelta(seconds=1)
 
 
 def propagate_to_successors(tick: Tick) -> None:
@@ -193,17 +190,17 @@ def _is_cancelled(row: TaskRow) -> bool:
 
 
 def _is_cancel_awaited(row: TaskRow) -> bool:
-    """Return whether a cleanup task or a following map item may be waiting for a cancelled task."""
-    return row.parent is not None or row.policy.has_cleanup
+    """Return whether a following map item or a `finally` task may be waiting for a cancelled task."""
+    return row.parent is not None or find_row_fault(row) is not None
 
 
 def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
     """Return whether a task needs to be given the result of a cancelled dependency.
 
-    A corrupt task may be a cleanup task that the cancellation has spared. A corrupt `finally` task is cancelled like
+    A corrupt task may be one that the cancellation has spared. A corrupt `finally` task is cancelled like
     any other task, although other `finally` tasks may be waiting for it.
     """
-    if cancelled.parent is not None or row.policy.is_cleanup or find_row_fault(row) is not None:
+    if cancelled.parent is not None or find_row_fault(row) is not None:
         return True
     return row.policy.is_finally and find_row_fault(cancelled) is not None
 
@@ -248,12 +245,11 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
         message = f"the database row of its dependency on {need.name} is corrupt"
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
         return
-    if condition in (ON_EACH, ON_STARTED) and has_map_items(tick, need):
+    if condition == ON_EACH and has_map_items(tick, need):
         # The edge is satisfied once the map has items, whatever the map's result is.
         verdict = DependencyVerdict.SATISFIED
     else:
-        has_started = condition != ON_STARTED or need.has_executed
-        verdict = evaluate_edge(condition, need.state, get_chosen_case(need), has_started=has_started)
+        verdict = evaluate_edge(condition, need.state, get_chosen_case(need))
     tick.tasks.mark_dirty(row)
     row.unmet_needs -= 1
     decision, seen = evaluate_join(row.policy.join, DependencyVerdict(row.join_verdicts or 0), verdict, row.unmet_needs)
@@ -297,7 +293,7 @@ def _record_blocking_reason(
     elif row.message is None:
         by_case = need.state is TaskState.SUCCEEDED and condition is not None and bool(condition.cases)
         row.cause = SkipReason.CASE if by_case else SkipReason.NEED
-        outcome = "never started" if condition == ON_STARTED else _describe_state(need.state)
+        outcome = _describe_state(need.state)
         row.message = f"{need.name} selected the case {get_chosen_case(need)}" if by_case else f"{need.name} {outcome}"
 
 
@@ -333,12 +329,7 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 def start_task(tick: Tick, row: TaskRow) -> None:
     """Start a task whose dependencies are met: evaluate its conditions and templates, and make it ready."""
-    if row.policy.is_cleanup and row.parent is None and tick.runs.read_many({row.run})[row.run].rerun_pending:
-        # Wait, because the task that this one cleans up after may have been stopped only to be rerun.
-        tick.tasks.mark_dirty(row)
-        row.due_at = tick.now + _CLEANUP_RECHECK
-        tick.state.schedule_poll(row.due_at)
-    elif not row.templated and row.kind != TaskKind.WORKFLOW:
+    if not row.templated and row.kind != TaskKind.WORKFLOW:
         _evaluate_and_start(tick, row)
     elif tick.cost.is_over_budget or not tick.cpu.allows(row):
         tick.tasks.mark_dirty(row)

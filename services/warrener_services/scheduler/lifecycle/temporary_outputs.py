@@ -53,7 +53,7 @@ _ABSENT = TaskFlag.TEMPORARY_DELETED | TaskFlag.TEMPORARY_UNCHECKED
 _DONE_STATES = (TaskState.SUCCEEDED, TaskState.SKIPPED)
 _RECREATE_POLICY = {
     "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
-    "is_finally": False, "is_cleanup": False, "has_cleanup": False, "sets_result": False, "abort_on": None,
+    "is_finally": False, "sets_result": False, "abort_on": None,
     "approve": None, "delay_s": None, "start_timeout_s": None,
 }  # fmt: skip
 """What distinguishes the policy of a recreating helper from that of its producer."""
@@ -135,7 +135,7 @@ def _request_rerun(tick: Tick, row: TaskRow, producer: TaskRow) -> None:
     run = tick.runs.get_for_update(row.run)
     assert run is not None
     reason = f"{producer.name} did not reproduce its deleted temporary output"
-    # A rerun would wait for the items of a cleanup or `finally` map, and so for this task.
+    # A rerun would wait for the items of a `finally` map, and so for this task.
     if (
         run.tasks > LARGE_RUN_TASKS
         or run.state != RunState.RUNNING
@@ -228,7 +228,7 @@ def _start_file_helper(tick: Tick, producer: TaskRow, suffix: str) -> TaskRow:
     request = TemporaryOutputsRequest(n=producer.n, attempt=producer.attempt, paths=paths, delete=is_deletion)
     policy = TaskPolicy(
         allow_failure=True,
-        is_cleanup=is_deletion,  # A cancellation does not leave the files behind.
+        survives_cancel=is_deletion,  # A cancellation does not leave the files behind.
         on_site_lost=producer.policy.on_site_lost,
         is_confinable=producer.policy.is_confinable,
         expected_duration_s=0.1,  # This also keeps it out of the producer's history of run times.

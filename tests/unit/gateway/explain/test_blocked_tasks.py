@@ -38,7 +38,6 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
             "its run has `max_parallel: 1`, in use by a (dispatched)",
         ),
         ({"b": call()}, {"finally": ["b"]}, "`finally` task and is waiting for the rest of the run: 1 task has not"),
-        ({"b": call(cleanup={"of": "a"})}, {}, "It is a cleanup task and is waiting for a (dispatched)"),
         ({"b": call(delay="5m")}, {}, "when its delay of 5 min ends"),
         ({"c": call(), "b": call(needs=["a", "c"], join="any")}, {}, "one of a (dispatched) and c (dispatched)"),
         ({"b": call(approve={"timeout": "1h"})}, {}, "if nobody responds, it fails at 13:00"),

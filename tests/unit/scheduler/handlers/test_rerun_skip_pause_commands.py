@@ -105,15 +105,13 @@ def test_single_task_rerun_leaves_downstream_tasks_unchanged(
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_single_task_rerun_repeats_cleanup_and_finally_tasks(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    tasks = {"a": call(), "b": call(needs=["a"]), "drop": call(cleanup={"of": "a"}), "last": call()}
+def test_single_task_rerun_repeats_finally_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    tasks = {"a": call(), "b": call(needs=["a"]), "last": call()}
     run = submit_run(harness, tasks, **{"finally": ["last"]})
-    succeed(harness, call_worker, "a", "b", "drop", "last")
+    succeed(harness, call_worker, "a", "b", "last")
     assert send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True) is None
-    succeed(harness, call_worker, "a", "drop", "last")
-    assert [dispatch.task_name for dispatch in harness.dispatches[4:]] == ["a", "drop", "last"]
+    succeed(harness, call_worker, "a", "last")
+    assert [dispatch.task_name for dispatch in harness.dispatches[3:]] == ["a", "last"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
@@ -327,26 +325,6 @@ def test_item_marked_succeeded_counts_toward_its_map(harness: SchedulerHarness, 
     assert send_command(harness, run, "skip", tasks=["m[0]"], succeeded=True, output=5) is None
     succeed(harness, call_worker, "n[0]", "z")
     assert harness.get_run(run).state == RunState.SUCCEEDED
-    harness.check_invariants()
-
-
-def test_item_rerun_together_with_cleaned_up_tasks_is_counted_once(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    run = harness.submit({
-        "m": call(for_each=[1], when="item > 1"), "n": call(needs=[{"task": "m", "each": True}]),
-        "after": call(needs=["m"]), "drop": call(cleanup={"of": "after"}), "clean": call(cleanup={"of": "m"}),
-        "bad": call(),
-    })  # fmt: skip
-    for is_first_round in (True, False):
-        harness.advance(seconds=1)
-        succeed(harness, call_worker, "after")
-        if is_first_round:
-            fail(harness, call_worker, "bad")
-        succeed(harness, call_worker, "drop", "clean")
-        assert harness.get_run(run).state == RunState.FAILED
-        if is_first_round:
-            assert send_command(harness, run, "rerun", tasks=["n[0]"]) is None
     harness.check_invariants()
 
 

@@ -1,4 +1,4 @@
-"""Tests that `finally` and `cleanup` tasks run to completion once, unless an operator cancels the run twice."""
+"""Tests that `finally` tasks run to completion once, unless an operator cancels the run twice."""
 
 from __future__ import annotations
 
@@ -19,21 +19,17 @@ TEARDOWN_SHAPES = {
     "map of workflows": ({"workflow": "two-steps", "for_each": [0]}, ["drain", "delete"]),
 }
 each_form = pytest.mark.parametrize("form", TEARDOWN_SHAPES)
-each_role = pytest.mark.parametrize("role", ["finally", "cleanup"])
 
 
-def with_teardown(role: str, form: str) -> dict[str, Any]:
+def with_teardown(form: str) -> dict[str, Any]:
     """Return a workflow in which the task `down` is the teardown of the task `up`."""
     down = TEARDOWN_SHAPES[form][0]
-    if role == "cleanup":
-        return {"tasks": {"up": call(), "down": {**down, "cleanup": {"of": "up"}}}}
     return {"tasks": {"up": call(), "down": down}, "finally": ["down"]}
 
 
-@each_role
 @each_form
-def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(role: str, form: str) -> None:
-    driver = RunDriver(**with_teardown(role, form), workflows={"two-steps": TWO_STEPS})
+def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(form: str) -> None:
+    driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
     driver.succeed("up")
     driver.command("pause")
     driver.command("cancel")
@@ -45,7 +41,7 @@ def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(role:
 
 @each_form
 def test_second_operator_cancel_stops_teardown(form: str) -> None:
-    driver = RunDriver(**with_teardown("finally", form), workflows={"two-steps": TWO_STEPS})
+    driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
     driver.succeed("up")
     driver.cancel()
     driver.harness.crash()
@@ -53,10 +49,9 @@ def test_second_operator_cancel_stops_teardown(form: str) -> None:
     assert (driver.finish(), driver.state) == ([], RunState.CANCELLED)
 
 
-@each_role
 @pytest.mark.parametrize("form", ["map", "workflow"])
-def test_rerun_with_cancel_waits_for_running_teardown_even_when_paused(role: str, form: str) -> None:
-    driver = RunDriver(**with_teardown(role, form), workflows={"two-steps": TWO_STEPS})
+def test_rerun_with_cancel_waits_for_running_teardown_even_when_paused(form: str) -> None:
+    driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
     driver.succeed("up")
     driver.command("pause")
     driver.command("rerun", tasks=["up"], cancel=True)
@@ -66,7 +61,7 @@ def test_rerun_with_cancel_waits_for_running_teardown_even_when_paused(role: str
 
 
 def test_retry_resets_count_of_operator_cancels() -> None:
-    driver = RunDriver(**with_teardown("finally", "task"))
+    driver = RunDriver(**with_teardown("task"))
     driver.cancel()
     driver.finish()
     driver.command("rerun")
@@ -75,11 +70,11 @@ def test_retry_resets_count_of_operator_cancels() -> None:
     assert driver.finish() == ["down"]
 
 
-@pytest.mark.parametrize(("role", "has_started"), [("finally", True), ("finally", False), ("cleanup", False)])
+@pytest.mark.parametrize("has_started", [True, False])
 @pytest.mark.parametrize("cause", ["timeout", "fail_fast", "timeout and cancel"])
-def test_child_run_finishes_its_teardown_however_it_is_stopped(role: str, has_started: bool, cause: str) -> None:
+def test_child_run_finishes_its_teardown_however_it_is_stopped(has_started: bool, cause: str) -> None:
     tasks = {"part": {"workflow": "inner", "timeout": "20s" if "timeout" in cause else "1h"}, "other": call()}
-    workflows = {"inner": with_teardown(role, "workflow"), "two-steps": TWO_STEPS}
+    workflows = {"inner": with_teardown("workflow"), "two-steps": TWO_STEPS}
     driver = RunDriver(tasks, workflows=workflows, on_failure="fail_fast")
     if has_started:
         driver.succeed("up")
@@ -97,7 +92,7 @@ def test_child_run_finishes_its_teardown_however_it_is_stopped(role: str, has_st
 
 def test_pause_delays_teardown_of_stopped_child_run() -> None:
     tasks = {"part": {"workflow": "inner"}, "other": call()}
-    driver = RunDriver(tasks, workflows={"inner": with_teardown("finally", "task")}, on_failure="fail_fast")
+    driver = RunDriver(tasks, workflows={"inner": with_teardown("task")}, on_failure="fail_fast")
     driver.command("pause")
     driver.fail("other")
     driver.settle(seconds=6)

@@ -88,7 +88,6 @@ def test_merge_runs_only_if_map_of_failed_item_tolerates_failure(
         "cut": step("cut", needs=[{"task": "get", "each": True}]),
         "put": step("put", needs=[{"task": "cut", "each": True}]),
         "merge": call(needs=["put"], args={"at": "merge"}),
-        "tidy": call(cleanup={"of": "put"}, args={"at": "tidy"}),
     }
     workflows = {"step": {"params": {"at": ""}, "tasks": {"work": call(args={"at": "{{ params.at }}"})}}}
     run, executed = submit_run(harness, tasks, workflows=workflows), []
@@ -102,7 +101,7 @@ def test_merge_runs_only_if_map_of_failed_item_tolerates_failure(
                 )
             )
     is_tolerated = failing == "get" and tolerate == 1
-    assert {"put 1", "tidy"} <= set(executed)
+    assert "put 1" in executed
     assert harness.get_states(run)["merge"] is (TaskState.SUCCEEDED if is_tolerated else TaskState.UPSTREAM_FAILED)
     assert harness.get_run(run).state == (RunState.SUCCEEDED if is_tolerated else RunState.FAILED)
     harness.check_invariants()

@@ -117,8 +117,8 @@ def test_cancel_propagates_to_child_run(harness: SchedulerHarness, call_worker: 
     assert (harness.get_run(run).state, harness.get_run(inner).state) == (RunState.CANCELLED, RunState.CANCELLED)
 
 
-def test_second_cancel_stops_cleanup_in_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    inner = {"workflow": "in", "tasks": {"w": call(), "c": call(cleanup={"of": "w"})}}
+def test_second_cancel_stops_finally_task_in_child_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    inner = {"workflow": "in", "tasks": {"w": call(), "c": call()}, "finally": ["c"]}
     run = submit(harness, {"i": {"workflow": "in"}}, **{"in": inner})
     harness.advance(seconds=1)
     for detail in (None, CANCEL_ALL_DETAIL):
@@ -137,8 +137,8 @@ def test_second_cancel_stops_cleanup_in_child_run(harness: SchedulerHarness, cal
 
 
 def test_teardown_of_cancelled_run_waits_for_its_child_runs(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    tasks = {"clean": {"workflow": "clean"}, "unlock": call(), "stop": call(cleanup={"of": "clean"})}
-    inner = {"tasks": {"wash": call(), "dry": call(cleanup={"of": "wash"})}}
+    tasks = {"clean": {"workflow": "clean"}, "unlock": call()}
+    inner = {"tasks": {"wash": call(), "dry": call()}, "finally": ["dry"]}
     workflow = {"workflow": "w", "tasks": tasks, "workflows": {"clean": inner}, "finally": ["unlock"]}
     accepted = harness.submit_and_get_reply(
         SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
@@ -152,10 +152,10 @@ def test_teardown_of_cancelled_run_waits_for_its_child_runs(harness: SchedulerHa
     )
     for _ in range(3):
         harness.advance(seconds=6)
-    for name in ("dry", "stop", "unlock"):
+    for name in ("dry", "unlock"):
         assert harness.dispatches[-1].task_name == name
         finish_task(harness, call_worker, name)
-    states = {"clean": TaskState.CANCELLED, "unlock": TaskState.SUCCEEDED, "stop": TaskState.SUCCEEDED}
+    states = {"clean": TaskState.CANCELLED, "unlock": TaskState.SUCCEEDED}
     assert (harness.get_run(accepted.run).state, harness.get_states(accepted.run)) == (RunState.CANCELLED, states)
     harness.check_invariants()
 

@@ -30,7 +30,7 @@ TASKS = {
     "each": call(needs=["a"], for_each={"over": [1, 2, 3], "tolerate": 1}, args={"x": "{{ item }}"}),
     "then": call(needs=["each", "d"]),
     "make": call(),
-    "drop": call(cleanup={"of": "make"}),
+    "drop": call(needs=["make"], join="all_done"),
     "choice": {"switch": {"on": "tasks.make.output", "cases": {"1": "yes"}, "default": "no"}},
     "yes": call(needs=[{"task": "choice", "case": "yes"}]),
     "maybe": call(needs=["make"], when="tasks.make.output == 2"),

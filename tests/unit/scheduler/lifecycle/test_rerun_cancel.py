@@ -39,7 +39,7 @@ class StoppableRun:
 def test_run_never_appears_finished_while_its_tasks_stop(shape: str, crashes: bool) -> None:
     tasks, top = {"a": job(), "b": job()}, dict[str, Any](TOP)
     if shape == "teardown":
-        tasks |= {"clean": call(cleanup={"of": "a"}), "clean-b": call(cleanup={"of": "b"}), "last": call()}
+        tasks |= {"last": call()}
         top["finally"] = ["last"]
     elif shape == "inner":
         tasks, top["workflows"] = {"sub": {"workflow": "in"}}, {"in": {"tasks": tasks}}
@@ -62,7 +62,7 @@ def test_run_never_appears_finished_while_its_tasks_stop(shape: str, crashes: bo
 
 
 def test_cancel_supersedes_rerun_that_waits_for_tasks_to_stop() -> None:
-    tasks = {"a": job(), "b": job(), "clean": call(cleanup={"of": "a"}), "last": call()}
+    tasks = {"a": job(), "b": job(), "last": call()}
     case = StoppableRun(tasks, {"finally": ["last"]})
     events_harness = case.harness
     events_harness.send_command(case.run, "rerun", tasks=["a", "b"], cancel=True)
@@ -70,9 +70,8 @@ def test_cancel_supersedes_rerun_that_waits_for_tasks_to_stop() -> None:
     events_harness.send_command(case.run, "cancel")
     assert events_harness.get_run(case.run).state == "cancelling"
     case.stop_next()
-    for name in ("clean", "last"):
-        assert case.active() == [name]
-        events_harness.finish_attempts()
+    assert case.active() == ["last"]
+    events_harness.finish_attempts()
     assert (events_harness.get_run(case.run).state, events_harness.get_states(case.run)["a"]) == (
         "cancelled",
         TaskState.CANCELLED,

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from tests.support.run_driver import RunDriver
-from tests.support.scheduler_harness import call, insert_run
+from tests.support.scheduler_harness import call
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
@@ -91,24 +89,3 @@ def test_stage_dispatch_includes_iteration_number() -> None:
     driver = RunDriver({"get": STAGE | {"repeat": {"max": 2}}}, kind=TaskKind.STAGE)
     driver.succeed("get")
     assert driver.get_dispatch("get").iteration == 2
-
-
-def start_rescued_run(done: dict[str, Any]) -> RunDriver:
-    driver = RunDriver({"unrelated": call()})
-    driver.finish()
-    tasks = {"make": call(), "use": call(needs=["make"]), "drop": call(cleanup={"of": "make"}), "rest": call()}
-    driver.run = insert_run(driver.harness, tasks, paused=True)
-    driver.command("rescue", done=done)
-    driver.settle()
-    return driver
-
-
-def test_rescued_task_is_cleaned_up() -> None:
-    assert start_rescued_run({"make": 1}).finish() == ["rest", "use", "drop"]
-
-
-def test_resource_is_recreated_if_its_cleanup_was_rescued() -> None:
-    driver = start_rescued_run({"make": 1, "use": 1, "drop": 1})
-    assert driver.finish() == ["rest"]
-    driver.command("rerun", tasks=["use"])
-    assert driver.finish() == ["make", "use", "drop"]

@@ -432,18 +432,6 @@ def test_active_map_fails_when_its_sub_workflow_is_removed(harness: SchedulerHar
     harness.check_invariants()
 
 
-def test_added_cleanup_runs_after_its_task_is_cancelled(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, {"make": call()}, params=PARAMS)
-    assert not revise(harness, run, "add", {"make": call(), "drop": call(cleanup={"of": "make"})})
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
-    )
-    for _ in range(2):
-        harness.advance(seconds=6)
-    finish_call(harness, call_worker, "drop")
-    assert harness.get_run(run).state == RunState.CANCELLED
-
-
 def test_task_waiting_for_rerun_uses_new_spec(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, TASKS, params=PARAMS)
     succeed(harness, call_worker, "first", "second")

@@ -453,11 +453,10 @@ def test_invalid_finally_tasks_are_rejected(tasks: dict[str, Any], description: 
     assert description in "\n".join(caught.value.problems)
 
 
-@pytest.mark.parametrize(("last", "top"), [({}, {"finally": ["last"]}), ({"cleanup": {"of": "a"}}, {})])
-def test_map_can_be_teardown_of_cancelled_run(
-    harness: SchedulerHarness, call_worker: FakeWorker, last: dict[str, Any], top: dict[str, Any]
-) -> None:
-    run = submit_run(harness, {"a": call(), "b": call(needs=["a"]), "last": call(for_each=[1, 2], **last)}, **top)
+def test_map_can_be_teardown_of_cancelled_run(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(
+        harness, {"a": call(), "b": call(needs=["a"]), "last": call(for_each=[1, 2])}, **{"finally": ["last"]}
+    )
     finish_call(harness, call_worker, "a")
     harness.transact(
         lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
@@ -471,11 +470,11 @@ def test_map_can_be_teardown_of_cancelled_run(
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_cleanup_waits_for_items_that_are_still_stopping(harness: SchedulerHarness, *, crashes: bool) -> None:
+def test_finally_task_waits_for_items_that_are_still_stopping(harness: SchedulerHarness, *, crashes: bool) -> None:
     worker = make_job_worker("job-a", slots=2)
     harness.add_workers(worker, FakeWorker("call-a"))
     run = submit_run(
-        harness, {"a": call(), "each": job(needs=["a"], for_each=[1, 2]), "last": call(cleanup={"of": "a"})}
+        harness, {"a": call(), "each": job(needs=["a"], for_each=[1, 2]), "last": call()}, **{"finally": ["last"]}
     )
     finish_call(harness, harness.workers["call-a"], "a")
     harness.advance(seconds=1)
@@ -500,17 +499,3 @@ def test_cleanup_waits_for_items_that_are_still_stopping(harness: SchedulerHarne
         TaskState.DISPATCHED,
     )
     harness.check_invariants()
-
-
-def test_cleanup_corrupted_during_cancel_fails_and_run_finishes(harness: SchedulerHarness) -> None:
-    harness.add_workers(worker := make_job_worker("job-a"))
-    run = submit_run(harness, {"a": job(), "last": job(cleanup={"of": "a"})})
-    grant = harness.grant(worker, harness.last_dispatch("a"))
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "cancel", harness.now)])))
-    )
-    harness.advance(seconds=1)
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE n = 1"))
-    harness.deliver(worker.report(grant, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))
-    assert harness.get_states(run) == {"a": TaskState.CANCELLED, "last": TaskState.FAILED}
-    assert harness.get_run(run).finished_at is not None

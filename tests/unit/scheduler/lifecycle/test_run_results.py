@@ -11,6 +11,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
+from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -103,16 +104,9 @@ def test_abort_persists_when_finally_task_is_rerun(
 
 
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
-@pytest.mark.parametrize("uses_finally", [True, False], ids=["finally", "cleanup"])
-def test_abort_persists_when_run_is_changed(
-    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, uses_finally: bool
-) -> None:
+def test_abort_persists_when_run_is_changed(harness: SchedulerHarness, call_worker: FakeWorker, outcome: str) -> None:
     tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(delay="1h")}
-    run = submit_run(
-        harness,
-        {**tasks, "last": call() if uses_finally else call(cleanup={"of": "a"})},
-        **(LAST if uses_finally else {}),
-    )
+    run = submit_run(harness, {**tasks, "last": call()}, **LAST)
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
     send_command(harness, run, "change", priority=9)
@@ -137,25 +131,6 @@ def test_abort_persists_when_tasks_are_generated_in_same_tick(
     harness.advance(seconds=1)
     assert finish_and_get_args(harness, call_worker) == [outcome, 0, 1, True, "succeeded"]
     assert harness.get_run(run).state == outcome
-
-
-@pytest.mark.parametrize("outcome", ["failed", "succeeded"])
-@pytest.mark.parametrize("sets_result", [False, True])
-def test_abort_persists_after_added_tasks_finish(
-    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str, sets_result: bool
-) -> None:
-    tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "tidy": call(cleanup={"of": "a"})}
-    tasks["last"] = call(args=RESULT_ARGS, sets_result=sets_result)
-    run = submit_run(harness, tasks, **LAST)
-    finish_call(harness, call_worker, "a")
-    harness.advance(seconds=1)
-    change(harness, run, {**tasks, "c": call()})
-    finish_call(harness, call_worker, "c")
-    finish_call(harness, call_worker, "tidy")
-    for _ in range(2):
-        assert finish_and_get_args(harness, call_worker) == [outcome, 0, 0, True, "succeeded"]
-        assert harness.get_run(run).state == ("succeeded" if sets_result else outcome)
-        send_command(harness, run, "rerun", tasks=["last"])
 
 
 def test_abort_is_cleared_when_ordinary_task_is_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -187,17 +162,6 @@ def test_abort_persists_regardless_of_how_its_task_finishes(
     first = finish_and_get_args(harness, call_worker)
     send_command(harness, run, "rerun", tasks=["last"])
     assert (finish_and_get_args(harness, call_worker), harness.get_run(run).state) == (first, outcome)
-
-
-def test_abort_persists_when_first_finally_task_is_added(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    tasks = {"a": call(abort_on={"exit": 0}), "tidy": call(cleanup={"of": "a"})}
-    run = submit_run(harness, tasks)
-    finish_call(harness, call_worker, "a")
-    harness.advance(seconds=1)
-    change(harness, run, {**tasks, "c": call(), "last": call()})
-    for name in ("c", "tidy", "last"):
-        finish_call(harness, call_worker, name)
-    assert harness.get_run(run).state == RunState.FAILED
 
 
 def test_abort_by_finally_task_persists_until_that_task_is_rerun(
@@ -282,3 +246,17 @@ def test_reading_state_that_may_still_change_is_rejected(name: str, when: str, d
     tasks = {"a": call(), "tidy": call(), "last": call(), name: call(when=when)}
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "finally": ["tidy", "last"]})
+
+
+@pytest.mark.parametrize("order", [("succeeded", "failed"), ("failed", "succeeded")])
+def test_failed_abort_wins_over_successful_abort_also_after_retry(
+    harness: SchedulerHarness, call_worker: FakeWorker, order: tuple[str, str]
+) -> None:
+    aborts = {outcome: call(abort_on={"exit": 0, "as": outcome}) for outcome in order}
+    run = submit_run(harness, {"make": call(), **aborts, "back": call(approve=True)}, **{"finally": ["back"]})
+    finish_call(harness, call_worker, "make")
+    harness.deliver(*(call_worker.report(harness.last_dispatch(name)) for name in order))
+    send_command(harness, run, "reject", tasks=["back"])
+    assert harness.get_run(run).state == RunState.FAILED
+    send_command(harness, run, "rerun")
+    assert harness.get_states(run)["back"] is TaskState.DEFERRED

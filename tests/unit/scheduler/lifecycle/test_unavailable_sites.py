@@ -119,8 +119,10 @@ def test_map_items_at_lost_site_fail_without_separate_timeouts(harness: Schedule
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_cancelled_run_finishes_even_if_site_of_its_cleanup_is_lost(harness: SchedulerHarness, sites: Sites) -> None:
-    run = sites.start_run({**PAIR, "tidy": job(cleanup={"of": "a"})}, "a")
+def test_cancelled_run_finishes_even_if_site_of_its_finally_task_is_lost(
+    harness: SchedulerHarness, sites: Sites
+) -> None:
+    run = sites.start_run({**PAIR, "tidy": job()}, "a", **{"finally": ["tidy"]})
     sites.send_command(run, "cancel")
     sites.heartbeat_only(sites.south, 2 * LONG_S)
     assert harness.get_states(run)["tidy"] is TaskState.FAILED

@@ -381,13 +381,8 @@ CALL = {"call": {"function": "a.b"}}
             str(i): "{{ params.p.x }}" for i in range(n)}}}}, params={"p": dict.fromkeys(map(str, range(n)))}),
         lambda n: workflow({"t0": {**CALL, "for_each": [1]}} | {
             f"t{i}": {**CALL, "needs": [{"task": f"t{i - 1}", "each": True}]} for i in range(1, n)}),
-        lambda n: workflow(
-            {f"t{i}": CALL for i in range(n // 2)}
-            | {f"u{i}": {**CALL, "cleanup": {"of": f"t{i}"}} for i in range(n // 2)}
-            | {"mid": {**CALL, "needs": [f"t{i}" for i in range(n // 2)]}}
-            | {f"v{i}": {**CALL, "needs": ["mid", *(f"v{j}" for j in range(max(0, i - 20), i))]} for i in range(n)}),
     ],
-    ids=["chain", "cycle", "fan", "needs", "parameters", "fields", "missing", "maps", "cleanups"],
+    ids=["chain", "cycle", "fan", "needs", "parameters", "fields", "missing", "maps"],
 )  # fmt: skip
 def test_planning_time_is_linear_in_workflow_size(make):
     definitions = {size: make(size) for size in (300, 1_200)}

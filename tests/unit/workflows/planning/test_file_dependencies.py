@@ -160,11 +160,11 @@ def test_join_applies_to_needs_and_still_waits_for_inputs() -> None:
     assert "could start before 'a' has written x" in get_problem({**tasks, "b": job("x", needs=["m", "n"], join="any")})
 
 
-def test_finally_and_cleanup_tasks_read_after_the_writer() -> None:
-    tasks = {"a": job("y", "x"), "last": job("x", "y"), "up": job(), "down": job("x", cleanup={"of": "up"})}
+def test_finally_tasks_read_after_the_writer() -> None:
+    tasks = {"a": job("y", "x"), "last": job("x", "y")}
     top: dict[str, Any] = {"finally": ["last"]}
-    assert edges(tasks, **top) == {"up>down started", "a>down finished"}
-    assert [get_produced(task) for task in plan(tasks, **top).values()] == [[], ["x"], [], ["x"]]
+    assert edges(tasks, **top) == set()
+    assert [get_produced(task) for task in plan(tasks, **top).values()] == [[], ["x"]]
 
 
 def test_reader_of_a_generated_file_must_wait_for_the_generator() -> None:

@@ -37,7 +37,6 @@ _CONDITION_LABELS = {
     "failed": "on failure",
     "done": "when done",
     "skipped": "if skipped",
-    "started": "cleanup",
     "finished": "when done",
     "finally": "finally",
 }

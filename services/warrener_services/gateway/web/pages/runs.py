@@ -145,5 +145,5 @@ def _exclude_if_cancelling(result: BulkCommandResult) -> BulkCommandResult:
     """Give the result a problem if its run is being cancelled, because cancelling it again changes nothing."""
     if result.summary is None or result.summary.state != RunState.CANCELLING:
         return result
-    problem = f"run {result.run} is already being cancelled; to stop its cleanup tasks too, use `warrener cancel`"
+    problem = f"run {result.run} is already being cancelled; to stop its `finally` tasks too, use `warrener cancel`"
     return result.model_copy(update={"problem": problem})
