@@ -4,6 +4,9 @@ A value in single quotes is inert only where the shell is outside all other quot
 scanner therefore follows the lexical structure of the script, and rejects a template anywhere else. It also rejects a
 template in an argument that the shell, or a well-known interpreter, evaluates a second time.
 
+A value that names a script file, as in `bash {{ x }}`, is not code. The scanner marks that place, so that the renderer
+can keep the value from being read as an option such as `-c`.
+
 The scanner knows the syntax that POSIX shells and bash share, and the common extensions of bash. It never guesses: a
 construct whose end it cannot determine, or that shells read differently, makes the whole script unsafe.
 
@@ -44,7 +47,7 @@ _AS_COMMAND = (
 _AS_DESCRIPTOR = "follows >& or <&, where the shell evaluates it again; write > {{ … }} 2>&1"
 _AS_VARIABLE = "could be taken as the name of a variable, whose subscript the shell evaluates; write the name literally"
 _AS_FORMAT = "is the format of printf; write printf '%s' {{ … }}"
-_AS_SCRIPT_FILE = "could be taken as an option of the shell, such as -c; write ./{{ … }}"
+_AS_SHELL_OPTION = "is in an option of the shell, which could make it run code; write the option literally"
 _IN_EVALUATED_VARIABLE = "is assigned to a variable whose value the shell may evaluate; use an ordinary variable"
 _IN_DECLARATION = "is an argument of a builtin that can evaluate it; assign it in a separate command: NAME={{ … }}"
 
@@ -83,6 +86,9 @@ _CODE_OPTION_PATTERNS = (
     (re.compile(r"sbatch"), re.compile(r"--wrap=?")),
 )
 """Patterns for the names of programs, each with a pattern for the option whose value that program runs as code."""
+_SCRIPT_RUNNER_PATTERN = re.compile(r"python[0-9.]*|perl|ruby|node|Rscript|julia")
+_RUNNER_FLAG_PATTERN = re.compile(r"-[uBOw]+|--vanilla")
+"""Matches the common options of those programs that take no value, so that the script file is still to come."""
 _AWKS = frozenset({"awk", "gawk", "mawk"})
 
 
@@ -107,14 +113,23 @@ class Correction(NamedTuple):
     text: str
 
 
-def scan_script(script: str) -> list[bool]:
+class TemplatePlace(NamedTuple):
+    """What a template stands for in its command."""
+
+    is_argument: bool
+    """Whether it is a whole argument, and so can become any number of words."""
+    starts_script_file: bool
+    """Whether it is the start of the name of the file that a shell or another interpreter runs."""
+
+
+def scan_script(script: str) -> list[TemplatePlace]:
     """Check the places of the templates in a script.
 
     Args:
         script: The script, with `PLACEHOLDER` instead of each template.
 
     Returns:
-        For each template, whether it is a whole argument of a command, and so can become any number of words.
+        The place of each template.
 
     Raises:
         UnsafeTemplateError: If a value could run as code at one of the places, or if that cannot be ruled out.
@@ -122,7 +137,7 @@ def scan_script(script: str) -> list[bool]:
     if PLACEHOLDER not in script:
         return []
     try:
-        arguments = _ScriptScanner(script).scan()
+        return _ScriptScanner(script).scan()
     except UnsafeTemplateError as error:
         if (fix := error.correction) is not None:
             try:
@@ -131,7 +146,6 @@ def scan_script(script: str) -> list[bool]:
                 if other.index == error.index:  # The correction would only lead to this error.
                     raise other from None
         raise
-    return [found.start() in arguments for found in re.finditer(PLACEHOLDER, script)]
 
 
 class _Word(NamedTuple):
@@ -173,20 +187,23 @@ class _ScriptScanner:
     here_documents: list[_HereDocument] = field(default_factory=list)
     arguments: set[int] = field(default_factory=set)
     """The positions of the templates that are whole arguments."""
+    script_files: set[int] = field(default_factory=set)
+    """The positions of the templates that start the name of a script file."""
     assigned: list[_Word] = field(default_factory=list)
     """The words that give a variable its value."""
     has_evaluated_variables: bool = False
     """Whether the script declares an integer or a name reference. Assigning to those evaluates the value."""
 
-    def scan(self) -> set[int]:
-        """Check the whole script, and return the positions of the templates that are whole arguments."""
+    def scan(self) -> list[TemplatePlace]:
+        """Check the whole script, and return the place of each template."""
         if found := _SPLIT_TOKEN_PATTERN.search(self.script):
             self.position = found.start()
             self._give_up("a line continuation inside an operator")
         self._read_commands()
         if self.has_evaluated_variables:
             self._reject_words(self.assigned, _IN_EVALUATED_VARIABLE)
-        return self.arguments
+        positions = (found.start() for found in re.finditer(PLACEHOLDER, self.script))
+        return [TemplatePlace(at in self.arguments, at in self.script_files) for at in positions]
 
     def _reject(self, start: int, end: int, reason: str) -> None:
         """Raise `UnsafeTemplateError` if there is a template between two positions."""
@@ -513,6 +530,10 @@ class _ScriptScanner:
             self._reject_words(arguments, _format_code_reason(command.program))
         if sum(_is_interpreter(word.program) for word in words) > _MAX_INTERPRETERS:
             self._give_up(f"a command that names more than {_MAX_INTERPRETERS} interpreters")
+        if _SCRIPT_RUNNER_PATTERN.fullmatch(command.program):
+            first = next((word for word in arguments if not _RUNNER_FLAG_PATTERN.fullmatch(word.text)), None)
+            if first is not None and self._mark_script_file(first):
+                words = arguments  # The further options belong to the script.
         for program, code in _find_code_arguments(words):
             self._reject_words([code], _format_code_reason(program))
         if command.program in _SHELLS or command.text in ("source", "."):
@@ -571,13 +592,19 @@ class _ScriptScanner:
     def _check_script_file(self, shell: _Word, arguments: Sequence[_Word], pipeline_start: int) -> None:
         """Check where a shell reads its script from: a file, a substitution or its standard input."""
         options, operands = _split_shell_arguments(arguments)
-        self._reject_words(options, _AS_SCRIPT_FILE)
+        self._reject_words(options, _AS_SHELL_OPTION)
         if not operands or operands[0].text == "/dev/stdin" or _has_option(options, "s"):
             self._reject(pipeline_start, self.position, _format_code_reason(shell.program))
         elif operands[0].source.startswith("<("):
             self._reject_words(operands[:1], _format_code_reason(shell.program))
-        elif shell.program in _SHELLS and operands[0].text.startswith(PLACEHOLDER):
-            self._reject_words(operands[:1], _AS_SCRIPT_FILE)
+        else:
+            self._mark_script_file(operands[0])
+
+    def _mark_script_file(self, word: _Word) -> bool:
+        """Record the template at the start of a word that names a script file. Return whether there is one."""
+        if has_template := word.text.startswith(PLACEHOLDER):
+            self.script_files.add(self.script.index(PLACEHOLDER, word.start))
+        return has_template
 
 
 def _format_code_reason(program: str) -> str:

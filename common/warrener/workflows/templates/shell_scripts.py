@@ -24,7 +24,7 @@ from warrener.workflows.templates.filters import (
     check_cpu_limit,
     to_text,
 )
-from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
+from warrener.workflows.templates.shell_scanner import PLACEHOLDER, TemplatePlace, UnsafeTemplateError, scan_script
 
 _SUPPORTED_SHELLS = frozenset({"sh", "bash", "dash", "ash"})
 _ESCAPED_TEXTS = ("{{", "}}", "{%")
@@ -45,14 +45,13 @@ class ScriptTemplate:
     texts: tuple[str, ...]
     """The script text before, between and after the templates."""
     expressions: tuple[nodes.Expr, ...]
-    is_argument: tuple[bool, ...]
-    """For each template, whether it is a whole argument of a command, and so can become any number of words."""
+    places: tuple[TemplatePlace, ...]
 
     def render(self, context: Mapping[str, Json], budget: TemplateOutputBudget) -> str:
         """Return the script with quoted values. Raise `TemplateError` if a value cannot be computed or inserted."""
         parts, has_patterns = [budget.consume_text(self.texts[0])], False
-        places = zip(self.expressions, self.is_argument, self.texts[1:], strict=True)
-        for index, (expression, is_argument, text) in enumerate(places):
+        places = zip(self.expressions, self.places, self.texts[1:], strict=True)
+        for index, (expression, (is_argument, starts_script_file), text) in enumerate(places):
             check_cpu_limit()
             value = evaluate(expression, context, budget)
             values = value if isinstance(value, (list, tuple)) else [value]
@@ -63,7 +62,13 @@ class ScriptTemplate:
                     "make it a separate argument, select one value, or combine them with | join(',')"
                 )
             has_patterns = has_patterns or any(isinstance(item, FilePattern) for item in values)
-            words = (budget.consume_text(_quote_value(item, budget, is_argument=is_argument)) for item in values)
+            words = [budget.consume_text(_quote_value(item, budget, is_argument=is_argument)) for item in values]
+            if starts_script_file:
+                if not words or words[0] == "''":  # Whatever follows would take its place, and could be an option.
+                    name = _describe_template(self.source, index, expression.lineno)
+                    raise TemplateError(f"{name} is empty, but must name the script to run; give it a path")
+                if words[0].startswith(("'-", "'+", "*")):
+                    parts.append("./")
             parts += [" ".join(words), budget.consume_text(text)]
         script = "".join(parts)
         start = script.find("\n") + 1 if script.startswith("#!") else 0
@@ -117,11 +122,11 @@ def _compile(text: str) -> ScriptTemplate:
             'pass the value as env: {NAME: "{{ … }}"}, and read that variable in the script'
         )
     try:
-        is_argument = scan_script(PLACEHOLDER.join(texts))
+        places = scan_script(PLACEHOLDER.join(texts))
     except UnsafeTemplateError as error:
         name = _describe_template(text, error.index, expressions[error.index].lineno)
         raise TemplateError(f"{name} {error}{_describe_correction(text, error)}") from error
-    return ScriptTemplate(text, tuple(texts), tuple(expressions), tuple(is_argument))
+    return ScriptTemplate(text, tuple(texts), tuple(expressions), tuple(places))
 
 
 _compile_cached = cache_by_text(_compile, capacity_chars=256 * 1024)

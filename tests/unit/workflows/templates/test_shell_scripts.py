@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -81,6 +82,22 @@ def test_command_receives_exactly_the_value(shebang: str, places: dict[str, str]
 def test_list_becomes_separate_words(directory: Path, values: list[str]) -> None:
     result = run(render(SHOW + "show first {{ x }} last", x=values), directory)
     assert result.stdout.decode().split("\0")[:-1] == ["first", *values, "last"]
+
+
+@pytest.mark.parametrize(
+    "program", ["bash", "sh -e", "source", ".", "exec /bin/bash -o pipefail", f"{sys.executable} -u"]
+)
+def test_value_names_a_script_file_and_is_never_an_option(tmp_path: Path, program: str) -> None:
+    for name in ("it's a.sh", str(tmp_path / "absolute"), "-c", "+c", "-", "-cprint(1)", "$(echo a)"):
+        (tmp_path / name).write_text("import sys; print(*sys.argv[1:])" if "python" in program else 'echo "$@"')
+        result = run(render(program + " {{ x }} -c {{ y }}", x=name, y="echo code"), tmp_path)
+        assert (result.stdout, result.stderr) == (b"-c echo code\n", b"")
+
+
+@pytest.mark.parametrize(("script", "value"), [("bash {{ x }} {{ y }} a", []), ("bash {{ x }}{{ y }} a", "")])
+def test_empty_name_of_script_file_is_rejected(script: str, value: Json) -> None:
+    with pytest.raises(TemplateError, match="is empty"):
+        render(script, x=value, y="-c")
 
 
 SYNTAX = [
@@ -164,6 +181,7 @@ UNSAFE = {
         "source <(echo @)",
         "ssh host ls @",
         "python3 -c @",
+        "flock @ -c @",
         "perl -ne @",
         "awk -F , @ file",
         "sed s/a/@/",
@@ -174,7 +192,7 @@ UNSAFE = {
     "builtin that can evaluate": ["declare -i a=@", "local a=@", "export @", "printf -v @ a"],
     "may evaluate": ["RANDOM=@", "declare -i a; a=@", "PS4=@"],
     "format of printf": ["printf @"],
-    "option of the shell": ["bash @ a"],
+    "option of the shell": ["bash -@ a", "bash -o @ a"],
     "follows >&": ["echo >&@"],
     "only for sh and bash": ["#!/usr/bin/env python3\nprint(@)", "#!/bin/zsh\necho @"],
     "cannot be quoted safely": [
