@@ -537,7 +537,7 @@ async def check_sensor(site: SiteLayout, directory: Path, location: str, **field
     return await StageExecutor(open_transfers(site, stage_roots=(directory,))).check_sensor(check)
 
 
-@pytest.mark.parametrize(("location", "size_bytes"), [("set/", 3), ("file:set/a", 1)])
+@pytest.mark.parametrize(("location", "size_bytes"), [("set/", 3), ("file:set/a", 1), ("set/*", 3)])
 async def test_sensor_waits_for_location_and_done_marker(
     site: SiteLayout, directory: Path, location: str, size_bytes: int
 ) -> None:
@@ -549,6 +549,18 @@ async def test_sensor_waits_for_location_and_done_marker(
     (directory / "set/done").touch()
     result = await check_sensor(site, directory, location, done_marker="done")
     assert (result.state, result.output["size_bytes"]) == ("present", size_bytes)
+
+
+@pytest.mark.parametrize("pattern", ["set/*.csv", "*/*.csv", "./s*/*v"])
+async def test_sensor_reports_what_a_pattern_matches(site: SiteLayout, directory: Path, pattern: str) -> None:
+    results = [await check_sensor(site, directory, pattern)]
+    (directory / "set").mkdir()
+    for name in (".hidden.csv", "b c.csv", "other.txt", "a.csv"):
+        (directory / "set" / name).touch()
+        results.append(await check_sensor(site, directory, pattern))
+    assert [result.state for result in results] == ["absent", "absent", "present", "present", "present"]
+    assert results[2].fingerprint == results[3].fingerprint != results[4].fingerprint
+    assert [*map(Path, results[4].output["files"])] == [Path("set/a.csv"), Path("set/b c.csv")]
 
 
 class BucketTransfer(HttpTransfer):

@@ -26,7 +26,8 @@ class File:
 
     Args:
         path: The path, which can contain placeholders for the task's arguments. A relative path also becomes an input
-            of the task. An HTTP or HTTPS URL is ready when it responds with the status 200.
+            of the task. With `*`, at least one file must match, and the matches become the inputs.
+            An HTTP or HTTPS URL is ready when it responds with the status 200.
         timeout: How long to wait before the task fails. By default, there is no limit.
         every: The interval between checks. The default is 30 seconds.
         stable: How long the file must stay unchanged.

@@ -239,6 +239,9 @@ class DirectoryCapableTransfer(WritableTransfer):
         """List the files in a directory, or those that match the wildcards of a location.
 
         `warrener.transfers.directory_listing.list_matching_files` implements the wildcards and the limits.
+
+        Raises:
+            NoMatchError: If the location has wildcards, and no file matches them.
         """
 
     @abstractmethod

@@ -52,6 +52,13 @@ _ENTRY_KINDS: Final[dict[int, EntryKind]] = {
 _GlobSegment = tuple[str, ...]
 
 
+class NoMatchError(TaskFailedError):
+    """No file matches a pattern. A stage task then fails, whereas a sensor keeps waiting."""
+
+    def __init__(self, location: str) -> None:
+        super().__init__(FailureCause.STAGE, f"cannot stage {location}: no file matches the pattern")
+
+
 @dataclass(frozen=True, slots=True)
 class DirectoryEntry:
     """An entry of a directory, as reported by its host."""
@@ -110,7 +117,7 @@ async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple
             elif len(pattern) > 1 or pattern[0] == _MATCH_ALL:
                 pending.append((f"{directory}{entry.name}/", pattern[1:] or pattern))
     if not files and "*" in location:
-        raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: no file matches the pattern")
+        raise NoMatchError(location)
     return tuple(sorted(files, key=lambda file: file.path))
 
 

@@ -30,7 +30,7 @@ from warrener.transfers.base import (
     TransferSourceFile,
 )
 from warrener.transfers.confined_paths import READ_ONLY_PREFIX
-from warrener.transfers.directory_listing import MAX_ENTRIES, get_base_dir
+from warrener.transfers.directory_listing import MAX_ENTRIES, NoMatchError, get_base_dir
 from warrener_plugins.s3.client import (
     PART_BYTES,
     S3AccessError,
@@ -138,9 +138,10 @@ class S3Transfer(ObjectStoreTransfer):
         directory, matches = get_base_dir(location), await self._match(location)
         wanted = [match for match in matches if match.url.endswith("/") == location.endswith("/")]
         files = await self._expand(wanted, location, directory)
-        if not files and ("*" in location or not wanted):
-            reason = "no file matches the pattern" if "*" in location else "there is no such directory"
-            raise S3Error(f"cannot stage {location}: {reason}")
+        if not files and "*" in location:
+            raise NoMatchError(location)
+        if not wanted:
+            raise S3Error(f"cannot stage {location}: there is no such directory")
         return DirectoryManifest(directory, files)
 
     async def match(self, pattern: str) -> Sequence[str]:

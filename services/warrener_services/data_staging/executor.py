@@ -7,6 +7,7 @@ yet", which is a result, from "cannot check right now", which is an error.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import os
 import time
@@ -17,7 +18,7 @@ from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -44,7 +45,7 @@ from warrener.transfers.base import (
     WritableTransfer,
 )
 from warrener.transfers.confined_paths import open_source
-from warrener.transfers.directory_listing import PLACEHOLDER_NAME, get_base_dir, join_location
+from warrener.transfers.directory_listing import PLACEHOLDER_NAME, NoMatchError, get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
@@ -531,6 +532,8 @@ async def check_file_sensor(transfers: TransferRegistry, check: SensorCheck) -> 
     """
     location = (check.location if has_scheme(check.location) else f"file:{check.location}").rstrip("/")
     transfer = _get_transfer(transfers, location, check)
+    if "*" in location:
+        return await _check_pattern(transfer, location + "/" * check.location.endswith("/"), check)
     if (status := await transfer.stat(location)) is None:
         return SensorResult(state="absent")
     directory = f"{location}/" if status.is_directory else get_base_dir(location)
@@ -544,3 +547,30 @@ async def check_file_sensor(transfers: TransferRegistry, check: SensorCheck) -> 
         fingerprint=f"{size_bytes} {status.version}",
         output={"url": location, "size_bytes": size_bytes},
     )
+
+
+async def _check_pattern(transfer: Transfer, pattern: str, check: SensorCheck) -> SensorResult:
+    """Check whether any file matches a pattern. The fingerprint covers the names, sizes and times of all matches."""
+    if not isinstance(transfer, DirectoryCapableTransfer):
+        raise TaskFailedError(FailureCause.REJECTED, f"{pattern.partition(':')[0]}: cannot list files; name one file")
+    directory = get_base_dir(pattern)
+    if urlsplit(directory).path.strip("./~") and await transfer.stat(directory.rstrip("/")) is None:
+        return SensorResult(state="absent")
+    # The marker is checked first, so that the listing has every file that was written before it.
+    if check.done_marker and await transfer.stat(directory + check.done_marker) is None:
+        return SensorResult(state="absent", message=f"the done marker {check.done_marker} is missing")
+    try:
+        files = [file for file in (await transfer.build_manifest(pattern)).files if file.path != check.done_marker]
+    except NoMatchError:
+        files = []
+    if not files:
+        return SensorResult(state="absent")
+    output: dict[str, Json] = {
+        "url": pattern,
+        "size_bytes": sum(file.size_bytes for file in files),
+        "count": len(files),
+    }
+    paths = [join_location(get_base_dir(check.location), file.path) for file in files]
+    if len(json.dumps(paths)) <= MAX_OUTPUT_BYTES // 2:  # A task must fail rather than work on a part of the list.
+        output["files"] = paths
+    return SensorResult(state="present", fingerprint=hashlib.sha256(repr(files).encode()).hexdigest(), output=output)

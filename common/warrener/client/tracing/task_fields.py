@@ -163,8 +163,13 @@ def list_declared_paths(pending: Pending) -> list[str]:
 
 def list_awaited_inputs(task_fields: Mapping[str, Json]) -> list[str]:
     """Return the files in the workflow's directory that a task waits for, and therefore presumably reads."""
-    paths = [condition["file"].rstrip("/") for condition in task_fields.get("awaits", ()) if "file" in condition]
-    return [path for path in paths if not (path.startswith(("/", "{{")) or has_scheme(path) or ".." in path.split("/"))]
+    paths = (condition.get("file", "").rstrip("/") for condition in task_fields.get("awaits", ()))
+    # The pattern itself could also match a file that has only begun to arrive.
+    return [
+        f"{{{{ awaited[{n}].files }}}}" if "*" in path else path
+        for n, path in enumerate(paths)
+        if path and not (path.startswith(("/", "{{")) or has_scheme(path) or ".." in path.split("/"))
+    ]
 
 
 def get_program_name(command: str) -> str:
