@@ -21,6 +21,7 @@ MAX_FILES = 250_000
 """The maximum number of file reads, counting repeats. It allows one file per task, plus the files that link them."""
 MAX_TOTAL_BYTES = 4 * MAX_FILE_BYTES
 
+_MAX_PATH_LENGTH = 4_096
 _MAX_DISPLAYED_PATH_LENGTH = 300
 _CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 
@@ -90,7 +91,7 @@ class ConfinedFileReader:
         Raises:
             UnreadableFileError: If the path is invalid or leads outside the directory.
         """
-        if "\0" in name or not name.strip("/"):
+        if "\0" in name or len(name) > _MAX_PATH_LENGTH or not name.strip("/"):
             raise UnreadableFileError(f"'{display_name}' is not a valid file name")
         real = Path(os.path.realpath(self.path / name))
         if not real.is_relative_to(self.path):

@@ -37,8 +37,6 @@ class LineImportStatus(StrEnum):
 
 _STATUS_SEVERITY = {status: n for n, status in enumerate(LineImportStatus)}
 _MAX_REASONS = 3
-MAX_IMPORT_LINES = 2_000_000
-"""The maximum number of statements in all files of one import."""
 _MAX_PROBLEMS = 5_000
 """An import is aborted after this many problems. Only the first few are displayed anyway."""
 
@@ -62,10 +60,50 @@ class LineImportResult:
         return f"{self.line}: {self.status}: {self.excerpt}{reason}"
 
 
-class ImportReport:
-    """Collects the line statuses and the problems of one import. A line counts as supported by default."""
+class ImportBudget:
+    """Keeps the time, memory and output of an import proportional to the size of its files.
+
+    Includes, macros and settings for all nodes let a short file describe an enormous workflow. An importer therefore
+    charges for all work that such constructs can repeat. The unit of cost is one character that is read or produced.
+    """
+
+    _INITIAL, _PER_INPUT_CHAR, _MAXIMUM = 30_000_000, 1_000, 1_000_000_000
+    _STEP_COST = 100
 
     def __init__(self) -> None:
+        self._cost = self._input_chars = 0
+        self._seen: set[int] = set()
+
+    def read(self, directory: ConfinedFileReader, name: str) -> str:
+        """Read a file and charge for it. Only content that has not been read before raises the limit."""
+        self.charge(steps=20 + name.count("/"))
+        text = directory.read(name)
+        if hash(text) not in self._seen:
+            self._seen.add(hash(text))
+            self._input_chars += len(text)
+        self.charge(len(text), steps=sum(map(text.count, "\n \t\"'")))
+        return text
+
+    def charge(self, chars: int = 0, *, steps: int = 1) -> None:
+        """Charge for characters, and for small steps such as handling one word or one edge.
+
+        Raises:
+            InvalidWorkflowError: If the budget is used up.
+        """
+        self._cost += chars + steps * self._STEP_COST
+        if self._cost > min(self._INITIAL + self._PER_INPUT_CHAR * self._input_chars, self._MAXIMUM):
+            message = (
+                f"the imported files ({self._input_chars:,} characters) expand to too much work; reduce the repetition "
+                "of included files, macros and dependencies, or import one copy and repeat it with for_each"
+            )
+            raise InvalidWorkflowError([message])
+
+
+class ImportReport:
+    """Collects the line statuses, problems and cost of one import. A line counts as supported by default."""
+
+    def __init__(self) -> None:
+        self.budget = ImportBudget()
         self._lines: dict[SourceLocation, LineImportResult] = {}
         self._problems: list[ValidationProblem] = []
 
@@ -75,16 +113,8 @@ class ImportReport:
         return iter(sorted(self._lines.values(), key=lambda result: (-files[result.line.file], result.line.number)))
 
     def add_line(self, line: SourceLocation, text: str) -> None:
-        """Register a source line. It counts as supported unless `set_status` changes its status.
-
-        Raises:
-            InvalidWorkflowError: If the import has more than `MAX_IMPORT_LINES` lines.
-        """
+        """Register a source line. It counts as supported unless `set_status` changes its status."""
         if line not in self._lines:
-            if len(self._lines) >= MAX_IMPORT_LINES:
-                raise InvalidWorkflowError(
-                    [f"{line}: the imported files have more than {MAX_IMPORT_LINES:,} lines in total"]
-                )
             self._lines[line] = LineImportResult(line, text)
 
     def set_status(self, line: SourceLocation, status: LineImportStatus, reason: str) -> None:

@@ -11,6 +11,7 @@ import json
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +28,6 @@ from warrener.core.validation_messages import (
     format_name,
     format_path,
     format_problems,
-    suggest_name,
 )
 from warrener.workflows.loader import read_source_file
 from warrener.workflows.planning.graph import find_cycle, format_cycle
@@ -159,7 +159,7 @@ def _build_tasks(workflow: _WfFormatWorkflow, problems: list[ValidationProblem])
         for child in task.children:
             if child in needs:
                 needs[child][task.id] = None
-    problems.extend(_validate_tasks(specified, seconds, needs))
+    problems.extend(islice(_validate_tasks(specified, seconds, needs), MAX_PROBLEMS))
     return tuple(WfFormatTask(task.id, seconds.get(task.id, 0.0), tuple(needs[task.id])) for task in specified)
 
 
@@ -175,9 +175,7 @@ def _validate_tasks(
             (), "no task run times are recorded (workflow.execution); only a recorded execution can be replayed"
         )
         return
-    for count, task in enumerate(tasks):
-        if count > MAX_PROBLEMS:
-            return
+    for task in tasks:
         if task.id not in seconds:
             message = f"the task '{format_name(task.id)}' has no runtimeInSeconds"
             yield ValidationProblem(("workflow", "execution", "tasks"), message)
@@ -185,8 +183,10 @@ def _validate_tasks(
             for other in named:
                 if other not in known:
                     yield ValidationProblem(
-                        (*base_path, task.id, field),
-                        f"there is no task '{format_name(other)}'{suggest_name(other, known)}",
+                        (*base_path, format_name(task.id), field),
+                        f"there is no task '{format_name(other)}'",
+                        other,
+                        known,
                     )
 
 

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from tests.support.complexity import is_superlinear
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.shell_and_paths import build_script_command
-from warrener.fs.confined_reader import ConfinedFileReader
+from warrener.fs.confined_reader import ConfinedFileReader, SourceLocation
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_plugins.importers.base import ImportBudget
+from warrener_plugins.importers.dagman.models import DagFileStatement
 from warrener_plugins.importers.dagman.translator import DagImportResult, import_dag
 
 SUB = "executable = /bin/echo\narguments = $(word)\nqueue\n"
@@ -321,30 +326,58 @@ def test_symlink_within_directory_is_followed(directory: Path) -> None:
     assert "exec /bin/echo" in task(directory, "JOB A b.sub")["shell"]
 
 
-def test_exponentially_nested_splices_are_rejected(directory: Path) -> None:
-    for n in range(18):
-        (directory / f"s{n}.dag").write_text(f"SPLICE A s{n + 1}.dag\nSPLICE B s{n + 1}.dag\n")
-    (directory / "s18.dag").write_text("JOB A a.sub\n")
-    assert "more than 100,000 nodes" in problems(directory, "SPLICE A s0.dag")[0]
+def repeat(line: str, count: int) -> str:
+    return "".join(line.replace("#", str(n)) for n in range(count))
 
 
-def test_exponentially_nested_includes_are_rejected(directory: Path) -> None:
-    for n in range(18):
-        (directory / f"i{n}.dag").write_text(f"INCLUDE i{n + 1}.dag\nINCLUDE i{n + 1}.dag\n")
-    (directory / "i18.dag").write_text("# nothing\n")
-    assert "at most 10,000 DAG files" in problems(directory, "INCLUDE i0.dag")[0]
+def nest(line: str, last: str) -> dict[str, str]:
+    """Return 18 levels of files, each of which has `line` twice. In it, @ stands for the next file."""
+    return {f"s{n}_dag": repeat(line.replace("@", f"s{n + 1}.dag"), 2) for n in range(18)} | {"s18_dag": last}
 
 
-def test_total_size_of_job_arguments_is_limited(directory: Path) -> None:
-    nodes = "".join(f"JOB n{n} b.sub\n" for n in range(1_100))
-    sub = f"executable = x\narguments = {'y' * 65_000}\nqueue"
-    assert problems(directory, nodes, b_sub=sub) == ["the jobs and their arguments exceed 64 MiB in total"]
+NODES, SPLICES, LONG = repeat("JOB n# b.sub\n", 300), repeat("SPLICE s# s.dag\n", 300), "y" * 20_000
+EXPANDING_FILES = {
+    "splices": ("SPLICE A s0.dag", nest("SPLICE s# @\n", "JOB A a.sub")),
+    "empty splices": ("SPLICE A s0.dag", nest("SPLICE s# @\n", "")),
+    "includes": ("INCLUDE s0.dag", nest("INCLUDE @\n", "")),
+    "sub-DAGs": (repeat("SUBDAG EXTERNAL s# ../s.dag DIR d#\n", 99), {"s_dag": "JOB A a.sub" + "\n" * 2_000}),
+    "splice name": (f"SPLICE {LONG} s.dag", {"s_dag": NODES}),
+    "spliced settings": (SPLICES, {"s_dag": repeat("MAXJOBS c# 1\n", 300)}),
+    "edges": ("SPLICE a s.dag\nSPLICE b s.dag\n" + "PARENT a CHILD b\n" * 20, {"s_dag": repeat("JOB n# a.sub\n", 99)}),
+    "parents": (f"SPLICE a s.dag\nJOB b a.sub\nPARENT {'a ' * 300} CHILD b", {"s_dag": NODES}),
+    "arguments": (NODES, {"b_sub": f"executable = x\narguments = {LONG}"}),
+    "environment": (NODES, {"b_sub": f"executable = x\nenvironment = A={LONG}"}),
+    "empty macros": (NODES, {"b_sub": f"executable = x{'$(a)' * 50}\na = {'$(a)' * 50}"}),
+    "conditionals": (NODES, {"b_sub": "executable = x\nif true\nendif" + "\n" * 2_000}),
+    "script": (f"{NODES}SCRIPT PRE ALL_NODES {LONG}", {}),
+    "script macros": (f"JOB {LONG} a.sub\nSCRIPT PRE ALL_NODES x {'$JOB ' * 300}", {}),
+    "category": (f"{NODES}CATEGORY ALL_NODES {LONG}", {}),
+}
 
 
-def test_long_conditional_description_shared_by_many_nodes_is_rejected(directory: Path) -> None:
-    nodes = "".join(f"JOB n{n} b.sub\n" for n in range(60))
-    sub = f"executable = x\nif true\n{'#' * 9}\nendif\nqueue\n" + "\n" * 200_000
-    assert "too long to evaluate for every node" in problems(directory, nodes, b_sub=sub)[0]
+@pytest.mark.parametrize("case", EXPANDING_FILES)
+def test_every_kind_of_expansion_is_charged(directory: Path, monkeypatch: pytest.MonkeyPatch, case: str) -> None:
+    monkeypatch.setattr(ImportBudget, "_INITIAL", 2_000_000)
+    monkeypatch.setattr(ImportBudget, "_PER_INPUT_CHAR", 10)
+    text, files = EXPANDING_FILES[case]
+    assert "expand to too much work" in problems(directory, text, **files)[0]
+
+
+def test_nesting_limit_applies_to_files_that_were_already_parsed(directory: Path) -> None:
+    files = {f"s{n + 1}_dag": f"SPLICE s s{n}.dag" for n in range(25)}
+    assert "levels deep" in problems(directory, repeat("SPLICE s# s#.dag\n", 25), s0_dag="JOB A a.sub", **files)[0]
+
+
+@given(st.text("ab '\"\\", max_size=12))
+def test_quoted_tokens_are_split_as_by_a_shell(text: str) -> None:
+    statement = DagFileStatement(SourceLocation("x", 1), "JOB", f"'' {text}a")
+    try:
+        expected = shlex.split(statement.text)
+    except ValueError:
+        with pytest.raises(ValueError, match="not closed"):
+            statement.split_tokens()
+    else:
+        assert statement.split_tokens() == expected
 
 
 def test_exponential_and_cyclic_macros_are_rejected(directory: Path) -> None:

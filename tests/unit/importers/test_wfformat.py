@@ -9,6 +9,7 @@ import pytest
 
 from warrener import replay as app
 from warrener.core.errors import InvalidWorkflowError
+from warrener.core.validation_messages import MAX_PROBLEMS
 from warrener_plugins.importers.wfformat import RecordedExecution, WfFormatTask, build_replay_workflow, parse_execution
 
 
@@ -200,3 +201,11 @@ def test_invalid_run_time_is_rejected(seconds: Any) -> None:
 def test_all_problems_are_reported_together() -> None:
     value = document(("a", ["x"]), ("b", ["y"]), seconds={"a": 1})
     assert len(get_parse_error(value).splitlines()) == 3
+
+
+def test_last_task_of_large_file_is_validated() -> None:
+    tasks = [{"id": str(n), "runtimeInSeconds": 1} for n in range(MAX_PROBLEMS + 2)]
+    tasks[-1] |= {"parents": ["unknown"]}
+    workflow = {"specification": {"tasks": tasks}, "execution": {"tasks": tasks}}
+    with pytest.raises(InvalidWorkflowError, match="there is no task 'unknown'"):
+        parse_execution(json.dumps({"schemaVersion": "1.5", "workflow": workflow}), "x.json")

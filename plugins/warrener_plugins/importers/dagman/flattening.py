@@ -14,8 +14,7 @@ from dataclasses import dataclass, field, replace
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import SourceLocation
 from warrener.workflows.planning.graph import find_cycle, format_cycle
-from warrener.workflows.spec.workflow import MAX_TASKS
-from warrener_plugins.importers.base import ImportReport, LineImportStatus
+from warrener_plugins.importers.base import ImportBudget, ImportReport, LineImportStatus
 from warrener_plugins.importers.dagman.models import (
     ALL_NODES,
     DagEdge,
@@ -29,7 +28,6 @@ from warrener_plugins.importers.dagman.models import (
 from warrener_plugins.importers.dagman.parser import COMMAND_PARSERS
 from warrener_plugins.importers.dagman.submit_description import BUILT_IN_MACROS, expand_self_references
 
-MAX_EDGES = 2_000_000
 JOIN_NODE_THRESHOLD = 10_000
 """If one line would create more edges than this, a no-op join task is inserted between its parents and children."""
 
@@ -64,7 +62,7 @@ class FlattenedDagNode:
         """The DAG that the node runs, or None if the node becomes a job."""
         return None if self.node.noop else self.node.dag
 
-    def get_initial_macro(self, name: str) -> str | None:
+    def get_initial_macro(self, budget: ImportBudget, name: str) -> str | None:
         """Return the value that an HTCondor macro has for this node from the built-in macros and the DAG's VARS lines.
 
         This is its value before the first line of the node's submit description.
@@ -75,7 +73,9 @@ class FlattenedDagNode:
         built_in = self.name if name in ("job", "dag_node_name") else BUILT_IN_MACROS.get(name)
         variable = self.dag.get_variable(self.node, name)
         return (
-            expand_self_references(name, variable.value, built_in) if variable and not variable.appended else built_in
+            expand_self_references(name, variable.value, built_in, budget)
+            if variable and not variable.appended
+            else built_in
         )
 
     def override_options(self, options: dict[str, DagNodeOption]) -> None:
@@ -112,11 +112,7 @@ def qualify_category(scope: str, name: str) -> str:
 def build_graph(dag: ParsedDagFile, report: ImportReport) -> FlattenedDag:
     """Flatten a DAG and its splices into one graph. Errors are added to `report`."""
     builder = _DagFlattener(report)
-    try:
-        builder.add_dag(dag, "")
-    except _GraphTooLargeError as error:
-        report.add_problem(dag.location, str(error))
-        return FlattenedDag()
+    builder.add_dag(dag, "")
     nodes = builder.graph.nodes
     if not nodes and not report.has_problems:
         report.add_problem(dag.location, "the file has no nodes; declare one with JOB NAME FILE")
@@ -124,10 +120,6 @@ def build_graph(dag: ParsedDagFile, report: ImportReport) -> FlattenedDag:
         names = format_cycle([format_name(nodes[n].name) for n in cycle])
         report.add_problem(nodes[cycle[0]].node.line, f"dependency cycle: {names}")
     return builder.graph
-
-
-class _GraphTooLargeError(Exception):
-    """The graph exceeds the maximum number of nodes, splices or edges."""
 
 
 @dataclass(slots=True)
@@ -148,18 +140,13 @@ class _DagFlattener:
     def __init__(self, report: ImportReport) -> None:
         self.graph = FlattenedDag()
         self._report = report
-        self._splice_count = 0
-        self._edge_count = 0
         self._spliced_nodes: dict[str, FlattenedDagNode] = {}
 
     def add_dag(self, dag: ParsedDagFile, scope: str) -> _SpliceEndpoints:
         """Add the nodes of a DAG. `scope` is the name prefix that the enclosing splices contribute."""
         first_index = len(self.graph.nodes)
-        self._splice_count += 1
-        if first_index + len(dag.nodes) > MAX_TASKS or self._splice_count > MAX_TASKS:
-            raise _GraphTooLargeError(
-                f"the DAG has more than {MAX_TASKS:,} nodes including its splices, which is the limit for a workflow"
-            )
+        chars = dag.statement_chars + dag.statement_count * (len(scope) + len(dag.directory))
+        self._report.budget.charge(chars, steps=5 * (dag.statement_count + 1))
         parts: dict[str, _SpliceEndpoints] = {}
         for name, node in dag.nodes.items():
             if node.node_type is DagNodeType.FINAL and scope:
@@ -192,7 +179,7 @@ class _DagFlattener:
         ]
         pins = {
             command: {
-                number: [n for name in names if name in parts for n in parts[name].first]
+                number: [n for name in names if name in parts and name in dag.nodes for n in parts[name].first]
                 for number, names in pin_names.items()
             }
             for command, pin_names in dag.pins.items()
@@ -209,6 +196,7 @@ class _DagFlattener:
         sides = []
         for names, end in ((edge.parents, "last"), (edge.children, "first")):
             for name in names:
+                self._report.budget.charge(steps=1 + (len(getattr(parts[name], end)) if name in parts else 0))
                 is_final = name in dag.nodes and dag.nodes[name].node_type is DagNodeType.FINAL
                 if command := "FINAL" if is_final else dag.unsupported_nodes.get(name):
                     message = f"'{format_name(name)}' is {'the' if is_final else 'a'} {command} node"
@@ -235,11 +223,7 @@ class _DagFlattener:
             self._add_dependencies(parents, join_node, line, weak=weak)
             self._add_dependencies(join_node, children, line)
             return
-        self._edge_count += len(parents) * len(children)
-        if self._edge_count > MAX_EDGES:
-            raise _GraphTooLargeError(
-                f"the DAG has more than {MAX_EDGES:,} edges; put a NOOP node between large groups"
-            )
+        self._report.budget.charge(steps=(len(parents) + 1) * (len(children) + 1))
         nodes = self.graph.nodes
         for parent in parents:
             nodes[parent].has_children = True
@@ -260,6 +244,7 @@ class _DagFlattener:
                 self._report.add_problem(line, f"there is no splice '{format_name(name)}'", name, dag.splices)
                 return
         out, into = parts[names[0]].pins["PIN_OUT"], parts[names[1]].pins["PIN_IN"]
+        self._report.budget.charge(steps=len(out) + len(into))
         if not out or out.keys() != into.keys():
             given = [
                 f"{command} {', '.join(map(str, sorted(pins)[:20])) or 'nothing'}"
@@ -281,7 +266,10 @@ class _DagFlattener:
         for name, options in dag.node_options.items():
             if name in dag.nodes or name == ALL_NODES:
                 continue
+            self._report.budget.charge(steps=len(options))
             if spliced := self._spliced_nodes.get(f"{scope}{name}"):
+                copied = (spliced.dag.node_options.get(key, ()) for key in (ALL_NODES, spliced.node.name))
+                self._report.budget.charge(steps=sum(map(len, copied)))
                 spliced.override_options(options)
                 continue
             if name in dag.unsupported_nodes:

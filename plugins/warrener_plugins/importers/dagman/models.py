@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import posixpath
 import re
-import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -23,6 +22,8 @@ DescriptionBlock = tuple[tuple[SourceLocation, str], ...]
 
 _NODE_COMMANDS = {"JOB", "FINAL", "SERVICE", "PROVISIONER"}
 _QUOTE_PATTERN = re.compile("[\"']")
+_QUOTED_PATTERN = re.compile(r""" "(?:[^"\\]|\\.)*+" | '[^']*+' | \\. """, re.VERBOSE)
+_TOKEN_PATTERN = re.compile(rf"""( (?: [^\s"'\\]++ | {_QUOTED_PATTERN.pattern} )++ ) \s*""", re.VERBOSE)
 _ASSIGNMENT_PATTERN = re.compile(
     r"""([+\w.]+) [ \t]* = [ \t]* (?: "((?:[^"\\]|\\.)*)" | '((?:[^'\\]|\\.)*)' | ([^\s"']+) ) [ \t]*""", re.VERBOSE
 )
@@ -42,10 +43,21 @@ class DagFileStatement:
         """Split the text into unquoted tokens. Raise `ValueError` if a quote is not closed."""
         if not _QUOTE_PATTERN.search(self.text):
             return self.text.split()
-        try:
-            return shlex.split(self.text)
-        except ValueError:
-            raise ValueError("a quote is not closed") from None
+        tokens, offset = [], 0
+        text = self.text.strip()
+        while offset < len(text):  # `shlex.split` would take quadratic time for a long token.
+            if (token := _TOKEN_PATTERN.match(text, offset)) is None:
+                raise ValueError("a quote is not closed")
+            tokens.append(_QUOTED_PATTERN.sub(_unquote, token[1]))
+            offset = token.end()
+        return tokens
+
+
+def _unquote(found: re.Match[str]) -> str:
+    text = found[0]
+    if text.startswith("\\"):
+        return text[1:]
+    return text[1:-1] if text.startswith("'") else re.sub(r'\\(["\\])', r"\1", text[1:-1])
 
 
 def split_first_token(text: str) -> tuple[str, str]:
@@ -227,6 +239,10 @@ class ParsedDagFile:
     file: str
     directory: str = ""
     location: SourceLocation = _UNKNOWN_LOCATION
+    depth: int = 1
+    """The number of levels of splices and sub-DAGs, including this file."""
+    statement_count: int = 0
+    statement_chars: int = 0
     nodes: dict[str, DagNode] = field(default_factory=dict)
     splices: dict[str, DagSplice] = field(default_factory=dict)
     descriptions: dict[str, DescriptionBlock] = field(default_factory=dict)

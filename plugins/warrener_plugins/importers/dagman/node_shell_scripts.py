@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from warrener.core.json_utils import Json
@@ -115,7 +116,7 @@ class DagNodeJobBuilder:
             text = self._lookup_macro(name)
             if text is None:
                 return ""
-            value = expand_macros(text, self._lookup_macro)
+            value = expand_macros(text, self._lookup_macro, self.report.budget)
         except ValueError as error:
             self.report.add_problem(self._get_location(name), f"{name}: {error}")
             return ""
@@ -132,9 +133,10 @@ class DagNodeJobBuilder:
         The sources, from lowest to highest precedence, are built-in macros, VARS, the submit description and VARS
         APPEND.
         """
-        value = self.description.get_macro(name, self.graph_node.get_initial_macro)
+        budget = self.report.budget
+        value = self.description.get_macro(name, partial(self.graph_node.get_initial_macro, budget), budget)
         variable = self.graph_node.dag.get_variable(self.graph_node.node, name)
-        return expand_self_references(name, variable.value, value) if variable and variable.appended else value
+        return expand_self_references(name, variable.value, value, budget) if variable and variable.appended else value
 
     def _parse_value(self, name: str, parse: Callable[[str], T]) -> T:
         try:
@@ -209,6 +211,7 @@ def build_script(
         "$PRE_SCRIPT_RETURN": "0" if has_pre else "-1",
     }
     executable, *args = script.command.split()
+    report.budget.charge(len(script.command) + sum(len(known.get(arg, "")) for arg in args), steps=len(args))
     if unsupported := find_unsupported_macro(script.command) or min(
         _UNSUPPORTED_SCRIPT_MACROS.intersection(args), default=""
     ):

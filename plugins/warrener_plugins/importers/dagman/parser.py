@@ -104,16 +104,17 @@ def parse_node(statement: DagFileStatement, directory: str) -> DagNode:
             f"expected a node name and a {'DAG' if node_type is DagNodeType.SUBDAG else 'submit description'} file"
         )
     node = DagNode(tokens[0], node_type, statement.line, tokens[1], statement.block, directory)
-    rest = iter(tokens[2:])
+    rest, subdirectory = iter(tokens[2:]), ""
     for token in rest:
         if token.upper() == "DIR":
-            node.directory = join_path(directory, next(rest, ""))
+            subdirectory = next(rest, "")
         elif token.upper() == "NOOP":
             node.noop = True
         elif token.upper() == "DONE":
             node.done = True
         else:
             raise ValueError(f"expected DIR, NOOP or DONE, got '{format_name(token)}'")
+    node.directory = join_path(directory, subdirectory)
     return node
 
 
@@ -205,16 +206,17 @@ def _parse_vars(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) 
 
 def _parse_script(dag: ParsedDagFile, statement: DagFileStatement, sequence: int) -> None:
     """Parse `SCRIPT [DEFER code seconds] [DEBUG file stream] PRE|POST|HOLD node command`."""
-    defer, rest = None, statement.text
+    defer, rest, unused = None, statement.text, {"DEFER", "DEBUG"}
     while True:
         token, rest = split_first_token(rest)
         if token.upper() in _SCRIPT_TYPES:
             break
         options = rest.split(maxsplit=2)
-        if token.upper() not in ("DEFER", "DEBUG") or len(options) < 3:  # noqa: PLR2004 - two arguments and the rest
+        if token.upper() not in unused or len(options) < 3:  # noqa: PLR2004 - two arguments and the rest
             raise ValueError("expected SCRIPT PRE|POST|HOLD NODE COMMAND")
         if token.upper() == "DEFER":
             defer = (_parse_int(options[0]), _parse_int(options[1], 0))
+        unused.remove(token.upper())
         rest = options[2]
     node, command = split_first_token(rest)
     if not command:
@@ -281,8 +283,6 @@ COMMAND_PARSERS: dict[str, Callable[[ParsedDagFile, DagFileStatement, int], str 
 
 MAX_DEPTH = 20
 """The maximum nesting depth of includes, splices and sub-DAGs."""
-MAX_DAGS = 10_000
-"""The maximum number of DAG files that one import reads. A file counts each time it is included."""
 
 
 class DagParser:
@@ -295,7 +295,6 @@ class DagParser:
         self._include_stack: list[str] = []
         """The files that are currently being parsed. Each file is referenced by the previous one."""
         self._sequence = 0
-        self._file_count = 0
 
     def parse(self, file: str, referrer: SourceLocation, work_dir: str = "") -> ParsedDagFile | None:
         """Parse a DAG file whose nodes run in `work_dir`. Return None if the file does not exist.
@@ -303,7 +302,7 @@ class DagParser:
         Errors are added to the report, either at the `referrer` line or at the offending line of the file.
         """
         cached = self._cache.get((file, work_dir))
-        if cached and file not in self._include_stack:
+        if cached and file not in self._include_stack and len(self._include_stack) + cached.depth <= MAX_DEPTH:
             return cached
         location = self._directory.get_location(file)
         dag = ParsedDagFile(file, work_dir, location)
@@ -326,12 +325,8 @@ class DagParser:
         if len(self._include_stack) >= MAX_DEPTH:
             self._report.add_problem(referrer, f"the files are nested more than {MAX_DEPTH} levels deep")
             return True
-        self._file_count += 1
-        if self._file_count > MAX_DAGS:
-            self._report.add_problem(referrer, f"an import can read at most {MAX_DAGS:,} DAG files")
-            return True
         try:
-            text = self._directory.read(file)
+            text = self._report.budget.read(self._directory, file)
         except MissingFileError:
             return False
         except UnreadableFileError as error:
@@ -352,6 +347,9 @@ class DagParser:
 
     def _handle_statement(self, dag: ParsedDagFile, statement: DagFileStatement) -> None:
         line, command = statement.line, statement.command
+        dag.statement_count += 1
+        dag.statement_chars += len(statement.text)
+        self._report.budget.charge(len(dag.directory), steps=len(dag.nodes) if command == "FINAL" else 1)
         try:
             if command == "INCLUDE":
                 self._include(dag, statement)
@@ -447,3 +445,5 @@ class DagParser:
         for node in dag.nodes.values():
             if node.node_type is DagNodeType.SUBDAG and not node.noop and not node.done:
                 node.dag = self.parse(join_path(node.directory, node.source), node.line, node.directory)
+        nested = (*(splice.dag for splice in dag.splices.values()), *(node.dag for node in dag.nodes.values()))
+        dag.depth += max((inner.depth for inner in nested if inner), default=0)

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import SourceLocation
-from warrener_plugins.importers.base import ImportReport, LineImportStatus, escape_template_braces
+from warrener_plugins.importers.base import ImportBudget, ImportReport, LineImportStatus, escape_template_braces
 from warrener_plugins.importers.dagman.models import join_continued_lines, split_first_token
 
 MAX_VALUE_LENGTH = 64 * 1024
@@ -65,13 +65,14 @@ MacroLookup = Callable[[str], str | None]
 """A function that takes a lower-case macro name, and returns the value or None if the macro is undefined."""
 
 
-def expand_macros(text: str, lookup: MacroLookup) -> str:
+def expand_macros(text: str, lookup: MacroLookup, budget: ImportBudget) -> str:
     """Expand the macros in `text`, innermost first. As in HTCondor, an undefined macro expands to an empty string.
 
     Raises:
         ValueError: If the macros are circular or the result is too long.
     """
     for _ in range(_MAX_EXPANSION_ROUNDS):
+        budget.charge(len(text), steps=text.count("$"))
         if "$(" not in text:
             return text
         size = len(text)
@@ -92,13 +93,14 @@ def expand_macros(text: str, lookup: MacroLookup) -> str:
     raise ValueError("the macros reference each other in a cycle")
 
 
-def expand_self_references(name: str, text: str, previous: str | None) -> str:
+def expand_self_references(name: str, text: str, previous: str | None, budget: ImportBudget) -> str:
     """Replace a macro's references to itself, as HTCondor does when the macro is defined.
 
     Args:
         name: The name of the macro, in lower case.
         text: The new value. References to other macros are kept, and are expanded when the value is used.
         previous: The value before this definition, or None if the macro was undefined.
+        budget: The budget of the import.
 
     Raises:
         ValueError: If the value becomes too long.
@@ -115,6 +117,7 @@ def expand_self_references(name: str, text: str, previous: str | None) -> str:
             raise ValueError(f"the value exceeds {MAX_VALUE_LENGTH // 1024} KiB after macro expansion")
         return default if previous is None else previous
 
+    budget.charge(len(text) + len(previous or "") * text.count("$"), steps=text.count("$"))
     return _INNERMOST_MACRO_PATTERN.sub(value, text)
 
 
@@ -150,7 +153,7 @@ class IfElseBlockTracker:
         self._stack: list[tuple[bool, bool]] = []
         """For each open `if`: whether its enclosing block is active, and whether one of its branches was taken."""
 
-    def handle_keyword(self, keyword: str, condition: str, lookup: MacroLookup) -> None:
+    def handle_keyword(self, keyword: str, condition: str, lookup: MacroLookup, budget: ImportBudget) -> None:
         """Process an `if`, `elif`, `else` or `endif` line, and update whether the following lines are active.
 
         Raises:
@@ -167,19 +170,19 @@ class IfElseBlockTracker:
             return
         self._stack.append((outer, taken))
         self.is_active = False
-        if outer and not taken and (keyword == "else" or _evaluate_condition(condition, lookup)):
+        if outer and not taken and (keyword == "else" or _evaluate_condition(condition, lookup, budget)):
             self.is_active = True
             self._stack[-1] = (outer, True)
 
 
-def _evaluate_condition(condition: str, lookup: MacroLookup) -> bool:
+def _evaluate_condition(condition: str, lookup: MacroLookup, budget: ImportBudget) -> bool:
     """Evaluate `defined NAME`, a number or a boolean, optionally negated with `!`. Otherwise raise `ValueError`."""
     bare = condition.lstrip("! \t")
     is_negated = condition[: len(condition) - len(bare)].count("!") % 2 == 1
     keyword, _, name = bare.partition(" ")
     if keyword.lower() == "defined":
         return (lookup(name.strip().lower()) is not None) != is_negated
-    value = expand_macros(bare, lookup).strip().lower()
+    value = expand_macros(bare, lookup, budget).strip().lower()
     try:
         return _BOOLEANS.get(value, False) != is_negated if value in _BOOLEANS else (float(value) != 0) != is_negated
     except ValueError:
@@ -242,10 +245,10 @@ class CondorSubmitDescription:
     has_conditionals: bool = False
     """Whether the description contains `if`, in which case it may differ from node to node."""
 
-    def get_macro(self, name: str, fallback: MacroLookup) -> str | None:
+    def get_macro(self, name: str, fallback: MacroLookup, budget: ImportBudget) -> str | None:
         """Return the value of a macro after the lines parsed so far. `fallback` supplies the initial values."""
         entry = self.values.get(name)
-        return expand_self_references(name, entry[1], fallback(name)) if entry else fallback(name)
+        return expand_self_references(name, entry[1], fallback(name), budget) if entry else fallback(name)
 
 
 def parse_submit_description(
@@ -266,7 +269,9 @@ def parse_submit_description(
         if keyword in CONDITIONAL_KEYWORDS and not rest.startswith("="):
             description.has_conditionals = True
             try:
-                conditionals.handle_keyword(keyword, rest, lambda name: description.get_macro(name, lookup))
+                conditionals.handle_keyword(
+                    keyword, rest, lambda name: description.get_macro(name, lookup, report.budget), report.budget
+                )
             except ValueError as error:
                 report.set_status(line, LineImportStatus.UNSUPPORTED, str(error))
         elif not conditionals.is_active:
@@ -314,7 +319,7 @@ def _parse_assignment(
             report.set_status(line, *_UNSUPPORTED_COMMANDS[name])
         try:  # The first definition keeps its self-references, because their value depends on the node.
             if name in description.values:
-                value = expand_self_references(name, value, description.values[name][1])
+                value = expand_self_references(name, value, description.values[name][1], report.budget)
         except ValueError as error:
             report.add_problem(line, f"{format_name(name)}: {error}")
         else:

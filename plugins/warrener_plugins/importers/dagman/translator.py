@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import PurePosixPath
 
 from warrener.core.errors import InvalidWorkflowError
@@ -15,9 +16,8 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.workflows.spec.workflow import MAX_SUB_WORKFLOWS, MAX_WORKFLOW_BYTES
+from warrener.workflows.spec.workflow import MAX_SUB_WORKFLOWS
 from warrener_plugins.importers.base import (
-    MAX_IMPORT_LINES,
     NOOP_JOB,
     ImportReport,
     ImportResult,
@@ -77,6 +77,8 @@ def map_priorities(priorities: Iterable[int]) -> dict[int, int]:
 
 
 MAX_RETRIES = 100
+_OUTPUT_COST = 10
+"""The cost of one character of a task, which is also validated and written as YAML."""
 _SCRIPT_HOOKS = {"PRE": "before", "POST": "after"}
 _DEFAULT_RETRY_CAUSES = ("exit", "error", "timeout", "stage", "env")
 
@@ -89,8 +91,6 @@ class DagTranslator:
     report: ImportReport
     workflows: dict[str, Json] = field(default_factory=dict)
     """The definitions of the sub-DAGs and of the wrappers for sub-DAG nodes with scripts, by name."""
-    _bytes_left: int = MAX_WORKFLOW_BYTES
-    _lines_left: int = 5 * MAX_IMPORT_LINES
     _names: dict[int, str] = field(default_factory=dict)
     """The workflow name of each translated sub-DAG, keyed by the `id()` of its `ParsedDagFile`."""
     _lines: dict[tuple[str, int], DescriptionBlock | None] = field(default_factory=dict)
@@ -124,14 +124,6 @@ class DagTranslator:
         directory = {"type": "string", "default": str(self.directory.path), "description": "The directory of the DAG"}
         return {"params": {"source_dir": directory, **definition.pop("params", {})}, **definition}
 
-    def charge_script_bytes(self, *scripts: str) -> None:
-        """Add generated shell scripts to the workflow's size. Raise `InvalidWorkflowError` if it becomes too large."""
-        self._bytes_left -= sum(map(len, scripts))
-        if self._bytes_left < 0:
-            raise InvalidWorkflowError(
-                [f"the jobs and their arguments exceed {MAX_WORKFLOW_BYTES // 1024**2} MiB in total"]
-            )
-
     def get_description(self, graph_node: FlattenedDagNode) -> CondorSubmitDescription | None:
         """Return the submit description of a node, or None if it has none.
 
@@ -148,19 +140,18 @@ class DagTranslator:
         lines = self._lines[key]
         if lines is None:
             return None
-        self._lines_left -= len(lines)
-        if self._lines_left < 0:
-            raise InvalidWorkflowError(
-                [f"{node.line}: the submit descriptions that contain 'if' are too long to evaluate for every node"]
-            )
-        found = self._descriptions[key] = parse_submit_description(lines, graph_node.get_initial_macro, self.report)
+        self.report.budget.charge(sum(len(text) for _, text in lines), steps=len(lines))
+        lookup = partial(graph_node.get_initial_macro, self.report.budget)
+        found = self._descriptions[key] = parse_submit_description(lines, lookup, self.report)
         if not found.has_conditionals:
             del self._lines[key]
         return found
 
     def _read_description_file(self, file: str, referrer: SourceLocation) -> DescriptionBlock | None:
         try:
-            return tuple(enumerate_lines(self.directory.read(file), self.directory.get_location(file).file))
+            return tuple(
+                enumerate_lines(self.report.budget.read(self.directory, file), self.directory.get_location(file).file)
+            )
         except MissingFileError:
             return None
         except UnreadableFileError as error:
@@ -181,11 +172,14 @@ class _DagTaskBuilder:
         """The names of the nodes whose jobs could not be translated."""
         self._levels = map_priorities(self._collect_priorities())
         self._groups = build_task_names(
-            dict.fromkeys(category[1] for node in graph.nodes if (category := _get_category(node)))
+            dict.fromkeys(category[1] for node in graph.nodes if (category := _get_category(node, self._report)))
         )
 
     def build_definition(self) -> dict[str, Json]:
-        tasks = {self._names[node.name]: self._build_task(node) for node in self._graph.nodes}
+        tasks = {}
+        for node in self._graph.nodes:
+            task = tasks[self._names[node.name]] = self._build_task(node)
+            self._report.budget.charge(_OUTPUT_COST * len(repr(task)))
         definition: dict[str, Json] = {}
         if limits := self._build_groups():
             definition["groups"] = limits
@@ -229,7 +223,7 @@ class _DagTaskBuilder:
         level = self._levels.get(_get_priority(graph_node)[1], DEFAULT_PRIORITY)
         if level != DEFAULT_PRIORITY:
             task["priority"] = level
-        category = _get_category(graph_node)
+        category = _get_category(graph_node, self._report)
         if category:
             task["group"] = self._groups[category[1]]
         if retries := graph_node.get_retries():
@@ -298,7 +292,6 @@ class _DagTaskBuilder:
         report_sub_dag_limits(graph_node, self._report)
         name = self._translator.translate_sub_dag(dag)
         if parts := self._build_scripts(graph_node):
-            self._translator.charge_script_bytes(*_list_scripts(parts))
             name = self._translator.add_workflow(f"node {graph_node.name}", wrap_with_scripts(name, parts))
             task = build_sub_workflow_task(name)
             task["params"]["attempt"] = "{{ attempt }}"
@@ -312,7 +305,6 @@ class _DagTaskBuilder:
             job |= {"env": DAG_DIR_ENV | job.get("env", {}), **parts}
         if graph_node.node.node_type is DagNodeType.FINAL and "env" in job:
             job["env"] |= FINAL_ENV if self._has_work else dict.fromkeys(FINAL_ENV, "0")
-        self._translator.charge_script_bytes(*_list_scripts(job))
         return job
 
     def _build_command(self, graph_node: FlattenedDagNode) -> dict[str, Json]:
@@ -370,17 +362,13 @@ class _DagTaskBuilder:
         return limits
 
 
-def _list_scripts(job: dict[str, Json]) -> list[str]:
-    """Return all scripts of a job."""
-    return [part["shell"] for part in (job, *map(job.get, _SCRIPT_HOOKS.values())) if part and "shell" in part]
-
-
 def _get_priority(graph_node: FlattenedDagNode) -> tuple[SourceLocation | None, int]:
     return graph_node.dag.get_option(graph_node.node, "PRIORITY", int) or (None, 0)
 
 
-def _get_category(graph_node: FlattenedDagNode) -> tuple[SourceLocation, str] | None:
+def _get_category(graph_node: FlattenedDagNode, report: ImportReport) -> tuple[SourceLocation, str] | None:
     option = graph_node.dag.get_option(graph_node.node, "CATEGORY", str)
+    report.budget.charge(len(option[1]) if option else 0)
     return (option[0], qualify_category(graph_node.scope, option[1])) if option else None
 
 
