@@ -206,7 +206,7 @@ channels:
         x-overflow: drop-head
     parameters:
       worker:
-        description: the worker's name, 1 to 64 of a-z, 0-9 and -, after `<pool>.` unless the pool is `default`
+        description: the worker's name, 1 to 64 of a-z, 0-9, _ and -, after `<pool>.` unless the pool is `default`
   gateway-requests:
     description: A gateway asks one worker for a job's full log or a run's file, or about files for a dry run.
     address: worker.{worker}
@@ -237,7 +237,7 @@ channels:
         x-overflow: drop-head
     parameters:
       worker:
-        description: the worker's name, 1 to 64 of a-z, 0-9 and -, after `<pool>.` unless the pool is `default`
+        description: the worker's name, 1 to 64 of a-z, 0-9, _ and -, after `<pool>.` unless the pool is `default`
   attribute-requests:
     description: A scheduler requests a heartbeat with host attributes from some workers of a pool.
     address: pool.{pool}

@@ -275,7 +275,7 @@ _PARAMETERS = {
     "task_queue": "`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`",
     "token": "1 to 32 of a-z and 0-9, unique for each request",
     "shard": "a number from 0: the shard that the run's id carries",
-    "worker": "the worker's name, 1 to 64 of a-z, 0-9 and -, after `<pool>.` unless the pool is `default`",
+    "worker": "the worker's name, 1 to 64 of a-z, 0-9, _ and -, after `<pool>.` unless the pool is `default`",
     "pool": "the worker pool; the suffix `@default` is omitted",
 }
 

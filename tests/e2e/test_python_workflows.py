@@ -175,8 +175,8 @@ def test_commands_accept_python_files(project: Terminal, client: Client) -> None
     assert not client.deploy(f"{file}:load_orders", dry_run=True).changes
     run = client.get_run(project.submit("etl.py:load_orders", "-p", "day=2026-12-01"))
     assert run.result(timeout=100) == {"load": "Tuesday"}
-    wait_until_sync(lambda: client.list_runs(workflow="check-orders").runs, timeout_s=100)
-    triggered = client.get_run(client.list_runs(workflow="check-orders").runs[0].id)
+    wait_until_sync(lambda: client.list_runs(workflow="check_orders").runs, timeout_s=100)
+    triggered = client.get_run(client.list_runs(workflow="check_orders").runs[0].id)
     assert triggered.wait(timeout=100).state == "failed"
     file.write_text(ETL.replace("1 // 0", "day.year"))
     project.check_output("rerun", triggered.id, "--with", "etl.py")

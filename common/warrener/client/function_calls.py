@@ -8,7 +8,6 @@ restart of the gateway, and its idempotency key prevents a duplicate run.
 from __future__ import annotations
 
 import asyncio
-import re
 import secrets
 import time
 from collections import deque
@@ -23,6 +22,7 @@ from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.client.workflow_builder import WorkflowBuilder
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
+from warrener.core.ids import sanitize_name
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 
@@ -103,7 +103,7 @@ class RemoteFunction:
 
 def _derive_workflow_name(function: str) -> str:
     """Return the workflow name under which a function's calls are listed, such as `images-thumbnail`."""
-    return re.sub(r"[^a-z0-9]+", "-", function.lower())[:64].strip("-") or "call"
+    return sanitize_name(function, "call")
 
 
 class FunctionCallManager:

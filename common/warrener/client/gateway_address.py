@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import getpass
 import os
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -17,7 +16,7 @@ from warrener.config.client_settings import read_client_settings
 from warrener.config.config_file import NO_CONFIGURATION, load_configuration
 from warrener.config.transport_security import check_url
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import is_project_name
+from warrener.core.ids import is_project_name, sanitize_name
 from warrener.core.redaction import redact_secrets
 from warrener.core.users import PROJECT_HEADER
 
@@ -45,7 +44,7 @@ class GatewayAddress:
 
     def __post_init__(self) -> None:
         if self.project and not is_project_name(self.project):
-            raise InvalidRequestError(f"project: {self.project[:80]!r} is not a valid name; use only a-z, 0-9 and -")
+            raise InvalidRequestError(f"project: {self.project[:80]!r} is not a valid name; use only a-z, 0-9, _ and -")
 
     def select_project(self, project: str | None) -> GatewayAddress:
         """Return this address with another project, if one is given."""
@@ -160,4 +159,4 @@ def get_default_owner() -> str:
         user = getpass.getuser()
     except (OSError, KeyError):  # The user ID has no name, as in some containers.
         return "local"
-    return re.sub(r"[^a-z0-9-]+", "-", user.lower()).strip("-")[:64] or "local"
+    return sanitize_name(user, "local")

@@ -16,7 +16,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
 from warrener.config.transport_security import check_url
-from warrener.core.ids import is_valid_name
+from warrener.core.ids import NAME_RULE, is_valid_name
 from warrener.core.sizes import parse_size
 from warrener.scheduling.retries import PositiveDuration
 
@@ -54,7 +54,7 @@ def _parse_comma_list(value: object) -> object:
 
 def _validate_name(value: str) -> str:
     if value and not is_valid_name(value):
-        raise ValueError("a name must have 1 to 64 characters from a-z, 0-9 and -, and must not start or end with -")
+        raise ValueError(NAME_RULE)
     return value
 
 

@@ -24,7 +24,7 @@ from typing import NamedTuple, NewType
 
 RunId = NewType("RunId", str)
 WorkerName = NewType("WorkerName", str)
-"""A worker's name, which is unique within the installation: `[a-z0-9-]{1,64}`, after `POOL.` in a named pool."""
+"""A worker's name, which is unique within the installation: a valid name, after `POOL.` in a named pool."""
 InstanceId = NewType("InstanceId", str)
 """The ID of one start of a worker process. Later instances of the same worker sort after earlier ones."""
 
@@ -46,7 +46,10 @@ _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 _DIGIT_VALUES = {letter: value for value, letter in enumerate(_ALPHABET)}
 _DIGIT_PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
 _INSTANCE_RANDOM_BITS = 38
-_NAME_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?")
+NAME_REGEX = r"[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?"
+"""Matches the name of a workflow, project, user, site, target, class, app or worker. `a_b` and `a-b` are different."""
+NAME_RULE = "a name must have 1 to 64 characters of a-z, 0-9, _ and -, and begin and end with a letter or digit"
+_NAME_PATTERN = re.compile(NAME_REGEX)
 _RUN_ID_PATTERN = re.compile(f"[{_ALPHABET}]{{16}}")
 
 
@@ -133,8 +136,13 @@ def _encode_base32(number: int) -> str:
 
 
 def is_valid_name(text: str) -> bool:
-    """Return whether a text is a valid worker, site or app name. These appear in routing keys and file names."""
+    """Return whether a text matches `NAME_REGEX`. Such names appear in routing keys and file names."""
     return _NAME_PATTERN.fullmatch(text) is not None
+
+
+def sanitize_name(text: str, fallback: str) -> str:
+    """Convert any text to a valid name, or return `fallback` if it has no usable characters."""
+    return re.sub(r"[^a-z0-9_]+", "-", text.lower()).strip("_-")[:64].strip("_-") or fallback
 
 
 def is_run_id(text: str) -> bool:

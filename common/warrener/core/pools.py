@@ -18,7 +18,7 @@ from warrener.core.task_queues import TaskQueue
 
 DEFAULT_POOL = "default"
 """The pool that exists without any setup."""
-POOL_NAME_PATTERN = r"[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?"
+POOL_NAME_PATTERN = r"[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?"
 _USER_PATTERN = rf"pool\.({POOL_NAME_PATTERN})\.[0-9]{{1,9}}"
 
 

@@ -16,7 +16,7 @@ API_TOKEN_PREFIX = "wrn_"  # noqa: S105 - it is public, so that secret scanners 
 _API_TOKEN_PATTERN = re.compile(API_TOKEN_PREFIX.encode() + rb"[0-9a-f]{48}")
 _MIN_DISTINCTIVE_CHARS = 16
 DEFAULT_TOKEN_LIFETIME = "30d"  # noqa: S105 - a duration
-USER_NAME_RULE = f"a user name has up to 64 lowercase letters, digits and single hyphens, and is not `{BUILT_IN_USER}`"
+USER_NAME_RULE = f"a user name has up to 64 characters of a-z, 0-9, _ and single -, and is not `{BUILT_IN_USER}`"
 MAX_TOKENS_PER_USER = 200
 PROJECT_HEADER = "Warrener-Project"
 """The request header with which a client selects its project."""

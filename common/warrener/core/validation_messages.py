@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from warrener.core.ids import NAME_REGEX, NAME_RULE
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
@@ -364,8 +365,7 @@ _BOUND_DESCRIPTIONS = {
     "less_than": "less than {lt}",
 }
 _PATTERN_DESCRIPTIONS = {
-    r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$": "a name must have 1 to 64 characters of a-z, 0-9 and -, "
-    "and must not begin or end with -",
+    f"^{NAME_REGEX}$": NAME_RULE,
     r"^[^\x00-\x1f\x7f]+$": "it must be one line, without control characters",
     r"^[^\x00-\x08\x0b-\x1f\x7f]*$": "it must be plain text, without control characters",
     r"^[^\x00-\x20\x7f,]{1,64}$": "a tag must have up to 64 characters, without spaces or commas",

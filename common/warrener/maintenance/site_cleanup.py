@@ -15,7 +15,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from warrener.core.ids import RunId, is_project_name
+from warrener.core.ids import NAME_REGEX, RunId, is_project_name
 from warrener.environments.images import release_image
 from warrener.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
 from warrener.fs.cache_eviction import is_in_use
@@ -33,10 +33,10 @@ from warrener.fs.tree_removal import DiskUsage, FileCallback, empty_trash, measu
 from warrener.targets.attempt_dir import is_running
 
 _RUN_PATTERN: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})")
-_PROJECT_PATTERN: Final = re.compile(r"([a-z0-9-]{1,64})")
+_PROJECT_PATTERN: Final = re.compile(f"({NAME_REGEX})")
 _ATTEMPT_PATTERN: Final = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})-\d{1,9}-\d{1,9}")
 _ENVIRONMENT_PATTERN: Final = re.compile(r"([0-9a-f]{32})")
-_INPUT_PATTERN: Final = re.compile(r"((?:url-)?[0-9a-f]{64}(?:\.[a-z0-9-]{1,64})?|\.[0-9a-f]{16}\.part)")
+_INPUT_PATTERN: Final = re.compile(rf"((?:url-)?[0-9a-f]{{64}}(?:\.{NAME_REGEX})?|\.[0-9a-f]{{16}}\.part)")
 
 DirectoryEntry = tuple[Path, str]
 """A directory, and the name of an entry in it."""

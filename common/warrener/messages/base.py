@@ -10,16 +10,23 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstra
 from warrener.broker.base import MAX_BODY_BYTES
 from warrener.core.errors import InvalidMessageError
 from warrener.core.field_types import MAX_INT32, Count, SanitizeForStorage, ShortString, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, is_project_name
+from warrener.core.ids import (
+    DEFAULT_PROJECT,
+    NAME_REGEX,
+    AttemptRef,
+    InstanceId,
+    RunId,
+    TaskRef,
+    WorkerName,
+    is_project_name,
+)
 from warrener.core.pools import POOL_NAME_PATTERN
 from warrener.core.validation_messages import format_error_detail
 
 RunIdText = Annotated[RunId, StringConstraints(pattern=r"^[0-9a-hjkmnp-tv-z]{16}$")]
-WorkerNameText = Annotated[
-    WorkerName, StringConstraints(pattern=rf"^(?:{POOL_NAME_PATTERN}\.)?[a-z0-9](?:[a-z0-9-]{{0,62}}[a-z0-9])?$")
-]
+WorkerNameText = Annotated[WorkerName, StringConstraints(pattern=rf"^(?:{POOL_NAME_PATTERN}\.)?{NAME_REGEX}$")]
 InstanceIdText = Annotated[InstanceId, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
-NameText = Annotated[str, StringConstraints(pattern=r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$")]
+NameText = Annotated[str, StringConstraints(pattern=f"^{NAME_REGEX}$")]
 KeyText = Annotated[str, StringConstraints(min_length=1, max_length=200, pattern=r"^[^\x00-\x1f\x7f]+$")]
 TagText = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x20\x7f,]{1,64}$")]
 NoteText = Annotated[str, StringConstraints(max_length=1_000), SanitizeForStorage]

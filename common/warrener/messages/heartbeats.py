@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints
 
 from warrener.core.field_types import Count, CpuLoad, SanitizeForStorage, SequenceNumber, ShortString
+from warrener.core.ids import NAME_REGEX
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
@@ -29,7 +30,7 @@ from warrener.messages.usage_and_progress import (
 )
 from warrener.scheduling.placement.resources import UNLIMITED_RESOURCES, ResourceVector
 
-Dedication = Annotated[str, StringConstraints(pattern=r"^(class|owner|project)=[a-z0-9-]{1,64}$")]
+Dedication = Annotated[str, StringConstraints(pattern=f"^(class|owner|project)={NAME_REGEX}$")]
 CacheKey = Annotated[str, StringConstraints(max_length=16)]
 MAX_DEDICATIONS = 16
 MAX_CACHED_ENTRIES = 200

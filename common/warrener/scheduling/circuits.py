@@ -10,7 +10,7 @@ from warrener.core.task_queues import get_queue_app, get_queue_target
 
 FAULT_THRESHOLD = 5
 INITIAL_PROBE_DELAY, MAX_PROBE_DELAY = timedelta(seconds=5), timedelta(minutes=5)
-CIRCUIT_NAME_PATTERN = r"^(target|external|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}(@[a-z0-9+-]{1,1000})?$"
+CIRCUIT_NAME_PATTERN = r"^(target|external|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}(@[a-z0-9_+-]{1,1000})?$"
 
 
 class Circuit(NamedTuple):

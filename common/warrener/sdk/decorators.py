@@ -151,7 +151,7 @@ class WorkflowFunction(Generic[P, R_co]):
     def __init__(self, function: Callable[..., Any], settings: WorkflowOptions) -> None:
         update_wrapper(self, function)
         self.function, self.settings = function, settings
-        self.name: str = settings.get("name") or function.__name__.strip("_").replace("_", "-").lower()
+        self.name: str = settings.get("name") or function.__name__.strip("_").lower()
         self.run_options: dict[str, Any] = {}
 
     def __repr__(self) -> str:

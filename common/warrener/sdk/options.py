@@ -138,7 +138,7 @@ class WorkflowOptions(TypedDict, total=False):
     """The keyword arguments of `@workflow`."""
 
     name: str | None
-    """The name of the workflow. The default is the name of the function, with `-` instead of `_`."""
+    """The name of the workflow. The default is the name of the function."""
     schedule: str | timedelta | Mapping[str, Any] | None
     """When the deployed workflow runs: a cron expression, an interval, or the fields of `schedule` as a mapping."""
     zone: str | None

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple, Self
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import is_valid_name
+from warrener.core.ids import NAME_REGEX, is_valid_name
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.validation_messages import (
@@ -62,14 +62,16 @@ _BUILT_IN_CLASSES: Mapping[str, dict[str, Json]] = {
     "urgent": {"priority": 9, "start_timeout": "1m", "retries": 0},
     "batch": {"priority": 2, "start_timeout": "7d", "retries": {"count": 3, "delay": "30m", "backoff": 1}},
 }
-_TASK_QUEUE_PATTERN = re.compile(r"env|stage|job(\.[a-z0-9-]{1,64})?|call\.[a-z0-9-]{1,64}")
+_TASK_QUEUE_PATTERN = re.compile(rf"env|stage|job(\.{NAME_REGEX})?|call\.{NAME_REGEX}")
 _MAX_LOW_PRIORITY_PERCENT = 25
 
 
 def _validate_keys(entries: dict[str, Any]) -> dict[str, Any]:
     for name in entries:
         if name != DEFAULT_SHARE_KEY and not is_valid_name(name):
-            raise ValueError(f"{format_name(name)!r} is not a valid name; use a-z, 0-9 and -, or '*' for the default")
+            raise ValueError(
+                f"{format_name(name)!r} is not a valid name; use a-z, 0-9, _ and -, or '*' for the default"
+            )
     return entries
 
 

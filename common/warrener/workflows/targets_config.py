@@ -119,7 +119,7 @@ def _validate_account(value: str) -> str:
     if not is_valid_name(value) or len(value) > _MAX_ACCOUNT_LENGTH:
         raise ValueError(
             f"{format_name(value)!r} is not a valid account name: "
-            f"use 1 to {_MAX_ACCOUNT_LENGTH} characters of a-z, 0-9 and -"
+            f"use 1 to {_MAX_ACCOUNT_LENGTH} characters of a-z, 0-9, _ and -"
         )
     return value
 
@@ -333,7 +333,7 @@ def _validate_names(
     for name in targets:
         if not is_target_name(name):
             message = (
-                f"{format_name(name)!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9 and single -"
+                f"{format_name(name)!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9, _ and single -"
             )
             problems.append(ValidationProblem(("targets", name), message))
     for name, installations in applications.items():

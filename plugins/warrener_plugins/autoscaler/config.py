@@ -31,7 +31,7 @@ from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.workflows.loader import parse_yaml
 from warrener_plugins.autoscaler.policy import ScalingPolicy
 
-_APP_QUEUE_PATTERN = re.compile(r"call\.([a-z0-9-]+)")
+_APP_QUEUE_PATTERN = re.compile(r"call\.(.+)")
 _QUEUE_HINT = 'write env, stage, job, or call.APP for the functions of Worker("APP")'
 
 
@@ -141,7 +141,7 @@ class ScalingGroupConfig(_StrictModel):
                 raise ValueError(f"serves: there is no task queue {task_queue[:40]!r}; {_QUEUE_HINT}")
         if self.site is not None and not is_valid_name(self.site):
             raise ValueError(
-                f"site: {self.site[:40]!r} is not a valid site name; use 1 to 64 characters from a-z, 0-9 and -"
+                f"site: {self.site[:40]!r} is not a valid site name; use 1 to 64 characters from a-z, 0-9, _ and -"
             )
         if self.minimum > self.maximum:
             raise ValueError(f"minimum {self.minimum} is more than maximum {self.maximum}; swap them")
@@ -246,7 +246,7 @@ def _check_across_groups(config: AutoscalerConfig) -> Iterator[ValidationProblem
         if not is_valid_name(name) or len(name) > _MAX_GROUP_NAME_CHARS:
             yield ValidationProblem(
                 ("groups", name),
-                f"a group's name must have 1 to {_MAX_GROUP_NAME_CHARS} characters from a-z, 0-9 and -, "
+                f"a group's name must have 1 to {_MAX_GROUP_NAME_CHARS} characters from a-z, 0-9, _ and -, "
                 "and must not start or end with -",
             )
         for task_queue in group.serves:

@@ -23,7 +23,7 @@ from warrener_plugins.autoscaler.queue_slot_shifting import SlotBounds
 from warrener_services.cli.launch.app_loader import load_apps
 
 DEFAULT_KINDS = "env,stage,job"
-_KIND_PATTERN = re.compile(r"(?P<kind>[a-z0-9-]+)(?::(?P<least>\d{1,6})(?:-(?P<most>\d{1,6}))?)?")
+_KIND_PATTERN = re.compile(r"(?P<kind>[a-z0-9_-]+)(?::(?P<least>\d{1,6})(?:-(?P<most>\d{1,6}))?)?")
 
 WorkerEntryPoint = Callable[[Settings, Broker, MultiKindWorker], Awaitable[None]]
 

@@ -258,11 +258,6 @@ IMPORTERS = PluginGroup("warrener.importers", "importer", Importer)
 _MAX_NAME_LENGTH = 120
 
 
-def sanitize_workflow_name(name: str, fallback: str) -> str:
-    """Convert `name` to a valid workflow name, or return `fallback` if it contains no usable characters."""
-    return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")[:64].strip("-") or fallback
-
-
 def make_unique_name(preferred: str, taken: Container[str], separator: str = "-") -> str:
     """Return `preferred` if it is not taken. Otherwise, append the separator and the first free number."""
     numbered = (f"{preferred[:56].strip('-')}{separator}{number}" for number in count(2))

@@ -19,6 +19,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from warrener.client.workflow_builder import WorkflowBuilder
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.ids import sanitize_name
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
@@ -37,7 +38,6 @@ from warrener_plugins.importers.base import (
     ImportRequest,
     ImportResult,
     build_task_names,
-    sanitize_workflow_name,
 )
 from warrener_services.cli.input_parsing import read_stdin
 
@@ -213,7 +213,7 @@ def build_replay_workflow(
     names = build_task_names(task.id for task in execution.tasks)
     scaled = "" if time_scale == 1 else f", with run times multiplied by {time_scale:g}"
     workflow = WorkflowBuilder(
-        name or sanitize_workflow_name(execution.name, "replay"),
+        name or sanitize_name(execution.name, "replay"),
         description=f"A replay of {format_name(execution.name)}{scaled}",
     )
     for task in execution.tasks:

@@ -10,7 +10,6 @@ starts any job, so that no job runs twice at once. Invocations that are alive le
 from __future__ import annotations
 
 import json
-import re
 import secrets
 import shutil
 import socket
@@ -31,6 +30,7 @@ from warrener.client.sync_client import Client
 from warrener.client.ui_links import describe_run_page
 from warrener.core import system
 from warrener.core.errors import ConflictError, InvalidWorkflowError, UnavailableError, WarrenerError
+from warrener.core.ids import sanitize_name
 from warrener.core.json_utils import Json
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
@@ -100,7 +100,7 @@ class Invocation:
 
     def start(self, envvars: Mapping[str, str]) -> None:
         """Submit the run, which has no jobs yet."""
-        name = re.sub(r"[^a-z0-9]+", "-", f"snakemake-{self._directory.name.lower()}")[:64].rstrip("-")
+        name = sanitize_name(f"snakemake-{self._directory.name}", "snakemake")
         run = self._client.submit(
             {"workflow": name, "tasks": {DRIVER_TASK: {"driver": {}, "lease": self._lease_s}}},
             key=self._key,

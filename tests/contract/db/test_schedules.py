@@ -49,6 +49,11 @@ async def test_scheduler_does_not_overwrite_concurrent_operator_changes(store: S
         await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
 
 
+async def test_underscore_in_project_name_is_not_a_wildcard(store: Store) -> None:
+    await store.transact(lambda tx: [tx.schedules.deploy(FIRST._replace(schedule=f"a{c}b/w"), 1) for c in "_-x"])
+    assert [row.name for row in await store.read(lambda tx: tx.schedules.list_by_project("a_b", "", 9))] == ["a_b/w"]
+
+
 async def test_deployed_definition_is_retained_without_runs(store: Store) -> None:
     await write(
         store,

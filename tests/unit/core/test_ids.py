@@ -78,12 +78,12 @@ def test_keys_spread_over_all_shards() -> None:
     assert {choose_shard(RunIdempotencyKey("me", str(number)), 64) for number in range(2_000)} == set(range(64))
 
 
-@pytest.mark.parametrize("text", ["a", "0", "node-1", "a" * 64, "a-b-c"])
+@pytest.mark.parametrize("text", ["a", "0", "node-1", "a" * 64, "a-b_c"])
 def test_valid_name_is_accepted(text: str) -> None:
     assert is_valid_name(text)
 
 
-@pytest.mark.parametrize("text", ["", "-a", "a-", "A", "a_b", "a.b", "a" * 65, "a b", "a\n", "ä", "../x"])
+@pytest.mark.parametrize("text", ["", "-a", "a-", "A", "_a", "a_", "a.b", "a" * 65, "a b", "a\n", "ä", "../x"])
 def test_invalid_name_is_rejected(text: str) -> None:
     assert not is_valid_name(text)
 

@@ -60,7 +60,7 @@ def test_commands_may_precede_definition_of_their_node() -> None:
 
 def test_sub_dag_has_its_own_categories() -> None:
     definition = imported("htcondor/job_dagman_cmd_order.dag").definition
-    inner = definition["workflows"]["job-dagman-cmd-order-lower"]
+    inner = definition["workflows"]["job_dagman_cmd_order-lower"]
     assert (definition["groups"], inner["groups"]) == ({"Cat1": {"max": 2}}, {"Cat1": {"max": 2}})
 
 

@@ -311,7 +311,7 @@ class ScheduleQueries(BaseQueries):
     def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
         """Return a project's deployed workflows whose names sort after `after`, excluding removed ones."""
         conditions = (
-            schedules.c.name.startswith(build_schedule_name(project, "")),
+            schedules.c.name.startswith(build_schedule_name(project, ""), autoescape=True),
             schedules.c.name > build_schedule_name(project, after),
         )
         query = _select_schedules(schedules).where(*conditions, deployed.c.digest.is_not(None))

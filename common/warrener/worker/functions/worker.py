@@ -33,7 +33,7 @@ import structlog
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.core.ids import is_valid_name
+from warrener.core.ids import NAME_RULE, is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import REGISTRATION_ATTRIBUTE, TaskKind
 from warrener.worker.executor import AssignedAttempt, Cancellable
@@ -118,7 +118,7 @@ class Worker:
     Register functions with the `function` decorator, and then call `run`.
 
     Args:
-        app: The name by which workflows refer to this worker. It may contain lower-case letters, digits and dashes.
+        app: The name by which workflows refer to this worker. It may contain a-z, 0-9, `_` and `-`.
         isolate: Whether functions run in subprocesses by default. An isolated function can be killed, and if it
             crashes, only its own process is affected.
 
@@ -128,9 +128,7 @@ class Worker:
 
     def __init__(self, app: str, *, isolate: bool = False) -> None:
         if not is_valid_name(app):
-            raise InvalidSettingsError(
-                f"the app name {app!r} must have 1 to 64 characters (a-z, 0-9 and -), and must not start or end with -"
-            )
+            raise InvalidSettingsError(f"the app name {app!r} is not valid: {NAME_RULE}")
         self.app = app
         self.isolate = isolate
         frame = inspect.currentframe()

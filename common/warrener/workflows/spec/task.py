@@ -147,7 +147,7 @@ LimitList = Annotated[
 
 def _validate_name(label: str, value: Json) -> str:
     if not isinstance(value, str) or not is_valid_name(value):
-        raise ValueError(f"expected the name of {label} (a-z, 0-9 and -), got {describe_value(value)}")
+        raise ValueError(f"expected the name of {label} (a-z, 0-9, _ and -), got {describe_value(value)}")
     return value
 
 

@@ -34,6 +34,7 @@ from pydantic import (
 from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.field_types import SecretReference
+from warrener.core.ids import NAME_REGEX
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import CACHED_ENV_VAR, build_script_command, is_url, normalize_path
 from warrener.core.sizes import SIZE_REGEX, parse_size
@@ -235,7 +236,7 @@ COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
 JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
 """The fields of a job that the templates in its commands and environment variables can refer to."""
 
-_FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
+_FUNCTION_PATTERN = re.compile(NAME_REGEX + r"(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]+$"
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
 APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
@@ -575,7 +576,7 @@ class CheckpointSpec(TaskKindSpec):
 def _validate_target_name(value: str) -> str:
     if not is_target_name(value):
         raise ValueError(
-            f"{value[:80]!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9 and single -, "
+            f"{value[:80]!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9, _ and single -, "
             "without templates"
         )
     return value
@@ -741,7 +742,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
 def _validate_function_name(value: str) -> str:
     if not _FUNCTION_PATTERN.fullmatch(value):
         raise ValueError(
-            f"{value[:80]!r} is not a valid function name; write APP.NAME, such as images.thumbnail (APP: a-z, 0-9, -)"
+            f"{value[:80]!r} is not a valid function name; write APP.NAME, such as images.thumbnail (APP in lower case)"
         )
     return value
 

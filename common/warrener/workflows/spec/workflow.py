@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator, Field, ValidationError
 from pydantic.json_schema import SkipJsonSchema
 
+from warrener.core.ids import NAME_REGEX, NAME_RULE
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, SITE_BOUND_KINDS, TaskKind
@@ -80,10 +81,7 @@ Each combination needs its own queue of ready tasks, and schedulers visit every 
 """
 
 
-_WORKFLOW_NAME_RULE = NameSyntaxRule(
-    re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?"),
-    "a workflow name must have 1 to 64 characters of a-z, 0-9 and -, and must not begin or end with -",
-)
+_WORKFLOW_NAME_RULE = NameSyntaxRule(re.compile(NAME_REGEX), NAME_RULE)
 
 
 def get_size_error(text: str) -> str | None:

@@ -154,7 +154,7 @@ class RemoteSiteClient:
             return self._channel
 
 
-_ENTRY_PATTERN = re.compile(r"([0-9a-z]{16})-([0-9]{1,10})-([0-9]{1,10})\.([a-z0-9-]+)\.([a-z0-9-]+)")
+_ENTRY_PATTERN = re.compile(r"([0-9a-z]{16})-([0-9]{1,10})-([0-9]{1,10})\.([a-z0-9_-]+)\.([a-z0-9_-]+)")
 _FIRST_TRY_S = 5.0
 _MAX_BACKOFF_S = 20.0
 

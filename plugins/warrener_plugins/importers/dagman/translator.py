@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import PurePosixPath
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.core.ids import sanitize_name
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
@@ -26,7 +27,6 @@ from warrener_plugins.importers.base import (
     build_task_names,
     format_counts,
     make_unique_name,
-    sanitize_workflow_name,
 )
 from warrener_plugins.importers.dagman.flattening import (
     FlattenedDag,
@@ -116,7 +116,7 @@ class DagTranslator:
         if len(self.workflows) >= MAX_SUB_WORKFLOWS:
             message = f"the sub-DAGs and their nodes with scripts require more than {MAX_SUB_WORKFLOWS} sub-workflows"
             raise InvalidWorkflowError([f"{message}; include some of them with SPLICE instead"])
-        name = make_unique_name(sanitize_workflow_name(preferred_name, "dag"), self.workflows)
+        name = make_unique_name(sanitize_name(preferred_name, "dag"), self.workflows)
         self.workflows[name] = self._add_directory_param(definition)
         return name
 
@@ -411,7 +411,7 @@ def import_dag(
     translator = DagTranslator(directory, report)
     tasks = translator.translate(graph)
     report.raise_for_problems()
-    definition: dict[str, Json] = {"workflow": name or sanitize_workflow_name(PurePosixPath(file).stem, "dag")}
+    definition: dict[str, Json] = {"workflow": name or sanitize_name(PurePosixPath(file).stem, "dag")}
     if translator.workflows:
         definition["workflows"] = translator.workflows
     return DagImportResult(definition=definition | tasks, report=report, counts=_count_elements(graph), graph=graph)

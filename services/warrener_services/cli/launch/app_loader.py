@@ -10,6 +10,7 @@ from pathlib import Path
 from types import ModuleType
 
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.ids import sanitize_name
 from warrener.worker.functions.worker import Worker
 
 
@@ -76,4 +77,4 @@ def _import_app_module(name: str, text: str) -> ModuleType:
 
 
 def _suggest_app_name(name: str) -> str:
-    return name.rpartition(".")[2].replace("_", "-") or "my-app"
+    return sanitize_name(name.rpartition(".")[2], "my-app")

@@ -138,7 +138,7 @@ def record_login(tx: Transaction, identity: Identity, now: datetime, lifetime: t
 
 def _create_user(tx: Transaction, identity: Identity, now: datetime) -> UserRow:
     # No character is dropped. Otherwise, `_ada` or `adä` could get a name that is meant for somebody else.
-    name = re.sub(r"[^A-Za-z0-9]", "-", identity.name).lower()
+    name = re.sub(r"[^A-Za-z0-9_]", "-", identity.name).lower()
     options = shlex.join(["--oidc-issuer", identity.issuer, "--oidc-subject", identity.subject])
     if not is_user_name(name):
         raise LoginRejectedError(

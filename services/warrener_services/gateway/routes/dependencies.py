@@ -111,7 +111,7 @@ def grant_access(request: Request, permission: Permission) -> RequestAccess:
     queried = request.query_params.get("project") if request.scope["query_string"] else None
     selected = request.path_params.get("project") or queried or caller.selected_project
     if selected is not None and not is_valid_name(selected):
-        raise InvalidRequestError(f"project: {format_name(selected)!r} is not a valid name; use only a-z, 0-9 and -")
+        raise InvalidRequestError(f"project: {format_name(selected)!r} is not a valid name; use only a-z, 0-9, _ and -")
     access = RequestAccess(caller, permission, selected)
     current_access.set(access)
     if permission.scope is RoleScope.PROJECT:

@@ -98,7 +98,7 @@ async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, nam
             if LIMIT_NAME_PATTERN.fullmatch(item) and get_limit_maximum(item, bounds) is not None
         ]
     if not is_valid_name(name):
-        raise NotFoundError(f"{format_name(name)!r} is not a valid {scope} name: use only a-z, 0-9 and -")
+        raise NotFoundError(f"{format_name(name)!r} is not a valid {scope} name: use only a-z, 0-9, _ and -")
     kinds = [kind.value for kind in TaskKind if kind not in WORKERLESS_KINDS]
     return {"class": [*files.scheduling.classes], "kind": kinds}.get(scope, [name])
 

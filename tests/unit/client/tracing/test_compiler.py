@@ -87,9 +87,9 @@ def test_dependencies_come_from_nested_arguments_and_from_after() -> None:
         "add-2": set(),
         "add-3": set(),
         "echo": {"add", "add-2"},
-        "add-two.add": {"add"},
-        "add-two.add-2": {"add-two.add"},
-        "last": {"add-3", "add-two.add-2"},
+        "add_two.add": {"add"},
+        "add_two.add-2": {"add_two.add"},
+        "last": {"add-3", "add_two.add-2"},
     }
 
 
@@ -184,13 +184,13 @@ def test_options_become_fields() -> None:
 
 def test_workflow_options_become_fields() -> None:
     definition = load_python_workflow(examples.daily_sales).definition.definition
-    assert definition["workflow"] == "daily-sales"
+    assert definition["workflow"] == "daily_sales"
     assert definition["schedule"] == {
         "cron": "0 2 * * *",
         "zone": "Europe/Berlin",
         "params": {"day": "{{ logical | date }}"},
     }
-    assert definition["concurrency"] == {"key": "daily-sales", "max": 1}
+    assert definition["concurrency"] == {"key": "daily_sales", "max": 1}
     assert definition["directory"] == str(Path(examples.__file__).resolve().parent)
 
     def report(year: int, region: str) -> None:
@@ -368,10 +368,10 @@ def _inner(): shell("true")
 
 def test_workflow_of_a_file_is_chosen_by_name(project: Path) -> None:
     (file := project / "flows.py").write_text(FLOWS)
-    assert load_workflow_file(file).definition.name == "first-one"
+    assert load_workflow_file(file).definition.name == "first_one"
     file.write_text(FLOWS.replace("_inner", "second"))
-    assert load_workflow_file(file, "first_one").definition.name == "first-one"
-    with pytest.raises(InvalidWorkflowError, match=r"defines first-one, second; choose one, as in flows\.py:first-one"):
+    assert load_workflow_file(file, "first_one").definition.name == "first_one"
+    with pytest.raises(InvalidWorkflowError, match=r"defines first_one, second; choose one, as in flows\.py:first_one"):
         load_workflow_file(file)
     with pytest.raises(InvalidWorkflowError, match="did you mean 'second'"):
         load_workflow_file(file, "secnd")
