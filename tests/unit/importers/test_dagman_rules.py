@@ -41,4 +41,4 @@ def test_generated_rescue_file_can_be_imported(tmp_path: Path) -> None:
     dag = import_dag("x.dag", ConfinedFileReader(tmp_path), rescue="x.dag.rescue001")
     assert dag.counts == {"nodes": 2, "done": 1, "edges": 0, "retries": 3}
     assert dag.definition["tasks"]["A"]["retries"] == 3
-    assert dag.definition["tasks"]["S-B"] == {"argv": ["true"]}
+    assert dag.definition["tasks"]["S-B"]["argv"] == ["true"]

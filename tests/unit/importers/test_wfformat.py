@@ -82,13 +82,13 @@ def test_replay_task_waits_in_worker_for_scaled_run_time() -> None:
 
 def test_real_replay_runs_sleep_processes() -> None:
     tasks = build_replay_workflow(read(DIAMOND), real=True, name="again").parse().definition["tasks"]
-    assert tasks["b"] == {"argv": ["sleep", "2.500000"]}
+    assert tasks["b"]["argv"] == ["sleep", "2.500000"]
     assert tasks["b"]["expected_duration"] == 2.5
 
 
 def test_tiny_time_scale_does_not_produce_scientific_notation() -> None:
     tasks = build_replay_workflow(read(DIAMOND), real=True, time_scale=1e-9).definition()["tasks"]
-    assert tasks["d"] == {"argv": ["sleep", "0.000000"]}
+    assert tasks["d"]["argv"] == ["sleep", "0.000000"]
 
 
 def test_every_id_gets_unique_task_name() -> None:
