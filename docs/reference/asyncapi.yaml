@@ -959,7 +959,7 @@ components:
           type: string
         project:
           anyOf:
-          - pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          - pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
             type: string
           - const: ''
             type: string
@@ -971,7 +971,7 @@ components:
           title: Kind
           type: string
         alert_kind:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Alert Kind
           type: string
         subject:
@@ -1229,7 +1229,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -1246,7 +1246,7 @@ components:
           title: Host
           type: string
         group:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Group
           type: string
         leader_lock:
@@ -1357,7 +1357,7 @@ components:
           title: Kid
           type: string
         project:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -1449,7 +1449,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -1537,7 +1537,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -1546,7 +1546,7 @@ components:
           title: Kind
           type: string
         owner:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Owner
           type: string
         runs:
@@ -1595,7 +1595,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -1604,7 +1604,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -1612,7 +1612,7 @@ components:
           title: Instance Id
           type: string
         site:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Site
           type: string
         seq:
@@ -1837,7 +1837,7 @@ components:
           $ref: '#/components/schemas/TaskKind'
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         body:
@@ -2016,7 +2016,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -2078,7 +2078,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -2087,7 +2087,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -2209,7 +2209,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -2278,7 +2278,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -2287,7 +2287,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         start:
@@ -2368,7 +2368,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -2377,7 +2377,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -2393,13 +2393,13 @@ components:
           $ref: '#/components/schemas/TaskKind'
         apps:
           items:
-            pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
             type: string
           maxItems: 64
           title: Apps
           type: array
         site:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Site
           type: string
         host:
@@ -2517,7 +2517,7 @@ components:
           type: array
         dedicated:
           items:
-            pattern: ^(class|owner|project)=[a-z0-9-]{1,64}$
+            pattern: ^(class|owner|project)=[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
             type: string
           maxItems: 16
           title: Dedicated
@@ -2625,7 +2625,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -2635,7 +2635,7 @@ components:
           type: string
         describe:
           items:
-            pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
             type: string
           maxItems: 10000
           title: Describe
@@ -2805,7 +2805,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -2814,7 +2814,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -2918,7 +2918,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3071,7 +3071,7 @@ components:
         sites:
           maxProperties: 10000
           patternProperties:
-            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+            ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$:
               maximum: 2147483647
               minimum: 0
               type: integer
@@ -3155,7 +3155,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3164,7 +3164,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -3175,7 +3175,7 @@ components:
           $ref: '#/components/schemas/TaskKind'
         apps:
           items:
-            pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
             type: string
           maxItems: 64
           title: Apps
@@ -3213,7 +3213,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3257,7 +3257,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3266,7 +3266,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -3450,7 +3450,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3459,7 +3459,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         runs:
@@ -3502,7 +3502,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3571,7 +3571,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3654,7 +3654,7 @@ components:
           title: Kid
           type: string
         project:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3663,7 +3663,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         run:
@@ -3697,7 +3697,7 @@ components:
       description: The site that holds a run's directory. It is sent to a job that runs at a different site.
       properties:
         name:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Name
           type: string
         site_dir_id:
@@ -3759,7 +3759,7 @@ components:
           type: string
         task_class:
           anyOf:
-          - pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          - pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
             type: string
           - type: 'null'
           default: null
@@ -3792,7 +3792,7 @@ components:
           title: Expires
         project:
           anyOf:
-          - pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          - pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
             type: string
           - type: 'null'
           default: null
@@ -3829,7 +3829,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -3838,7 +3838,7 @@ components:
           title: Kind
           type: string
         scheduler:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Scheduler
           type: string
         task_queues:
@@ -3852,7 +3852,7 @@ components:
         used:
           maxProperties: 10000
           patternProperties:
-            ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+            ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$:
               maximum: 2147483647
               minimum: 0
               type: integer
@@ -3871,7 +3871,7 @@ components:
         resources:
           maxProperties: 10000
           patternProperties:
-            ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+            ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$:
               items:
                 maximum: 1125899906842624
                 minimum: 0
@@ -3884,7 +3884,7 @@ components:
         reserved:
           maxProperties: 10000
           patternProperties:
-            ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+            ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$:
               $ref: '#/components/schemas/PeerWorkerReservationNotice'
           title: Reserved
           type: object
@@ -3923,7 +3923,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -4016,7 +4016,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -4063,7 +4063,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         done_marker:
@@ -4124,7 +4124,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -4179,7 +4179,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -4258,7 +4258,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         key:
@@ -4380,7 +4380,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -4494,7 +4494,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
@@ -4503,7 +4503,7 @@ components:
           title: Kind
           type: string
         owner:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Owner
           type: string
         workflow:
@@ -4546,7 +4546,7 @@ components:
           type: string
         project:
           default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
           title: Project
           type: string
         kind:
