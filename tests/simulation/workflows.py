@@ -69,6 +69,9 @@ def _generate_branched(rng: Random, names: list[str]) -> dict[str, Any]:
         top["groups"] = {"g": {"max": rng.choice((1, 2))}}
         for task in tasks.values():
             task.update({"group": "g"} if "switch" not in task and rng.random() < 0.7 else {})
+    for name in ("follow-up", "other-follow-up"):
+        if rng.random() < 0.25:
+            tasks[name] = {**_generate_task(rng, []), "needs": [rng.choice(names)], "join": "all_done"}
     if rng.random() < 0.4:
         tasks["end"], top["finally"] = _generate_task(rng, []), ["end"]
     return {**top, "tasks": tasks}
