@@ -50,7 +50,7 @@ class AutoscalerTestbed:
         )[0]
 
     def submit(self, number: int, seconds: str, key: str = "a") -> str:
-        tasks = {f"t{n}": {"job": {"argv": ["sleep", seconds]}} for n in range(number)}
+        tasks = {f"t{n}": {"argv": ["sleep", seconds]} for n in range(number)}
         return self.client.submit({"workflow": "w", "tasks": tasks}, key=key).id
 
     def pids(self) -> dict[str, int]:
@@ -108,7 +108,7 @@ def test_group_grows_under_burst_and_shrinks_when_idle(testbed: AutoscalerTestbe
 def test_scaling_down_does_not_interrupt_long_running_task(testbed: AutoscalerTestbed, tmp_path: Path) -> None:
     testbed.serve()
     run = testbed.submit(5, "2")  # Long enough to observe a second worker on a busy machine.
-    waits = {"job": {"argv": ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "shrunk")]}}
+    waits = {"argv": ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "shrunk")]}
     long = testbed.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
     testbed.wait_for_group(lambda group: group.running >= 2)
     # A stale heartbeat may have made the busy worker look idle, so it may be draining.

@@ -83,7 +83,7 @@ def _move_task(task: dict[str, Any], workflow_name: str) -> dict[str, Any]:
     args = _get_args(task)
     passed = {name: value for name, value in args.items() if "{{" in str(value)}
     args |= {name: f"{{{{ params.args.{name} }}}}" for name in passed}
-    inner = {field: task.pop(field) for field in ("call", "job", "cache") if field in task}
+    inner = {field: task.pop(field) for field in ("call", "argv", "env", "checkpoint", "cache") if field in task}
     if "key" in inner.get("cache", ()):
         passed["key"], inner["cache"]["key"] = inner["cache"]["key"], "{{ params.args.key }}"
     task |= {"workflow": workflow_name, "params": {"args": passed}}

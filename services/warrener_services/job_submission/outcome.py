@@ -144,7 +144,7 @@ def _raise_failure(cause: FailureCause, summary: str, status: JobFinished, stder
 
 def _describe_timeout(timeout_s: float | None) -> str:
     if timeout_s is None:
-        return "it ran longer than the target's default time limit; request more time with `resources: {time: …}`"
+        return "it ran longer than the target's default time limit; request more time with `timeout`"
     return f"it ran longer than its timeout of {timeout_s:g} s and was stopped"
 
 
