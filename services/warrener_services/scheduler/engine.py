@@ -357,6 +357,8 @@ def _handle_message(tick: Tick, body: MessageBody) -> None:
             run_commands.handle_cancel_runs(tick, body)
         case SchedulerWakeupMessage() if not tick.state.epochs.keys().isdisjoint(body.shards):
             tick.should_poll = True  # The sender has already committed its changes.
+            if not body.event_processor:
+                tick.state.schedules.request_poll(tick.now)  # It may have added a backfill or a delayed run.
             if body.event_processor:
                 tick.state.events.has_wakeups = tick.state.events.is_signalled = True
         case SchedulerWakeupMessage():

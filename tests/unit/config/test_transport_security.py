@@ -32,7 +32,7 @@ INSECURE_URLS = [
     ("store", "postgresql+asyncpg://{}/d?sslmode=verify-ca"),
     ("store", "postgresql://{}/d?sslmode=verify-full&sslmode=disable"),
     ("gateway", "http://{}"),
-    ("gateway", "http://{}/@localhost"),
+    ("gateway", "http://{}/?a=@localhost"),
 ]
 VERIFIED_URLS = [
     ("broker", "amqps://{}/v?queues=quorum"),

@@ -95,7 +95,7 @@ def _simulate(instruction: dis.Instruction, offsets: range, stack: list[_Operand
         stack += [
             _Operand("variable", one) for one in (argument if isinstance(argument, tuple) else [argument] * effect)
         ]
-    elif name in ("LOAD_CONST", "LOAD_SMALL_INT"):
+    elif name in ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"):
         stack.append(_Operand("constant", argument))
     elif name == "PUSH_NULL" or (name == "COPY" and argument == 1):
         stack.append(stack[-1])

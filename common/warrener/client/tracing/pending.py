@@ -171,7 +171,7 @@ _REJECTED_METHODS: Mapping[tuple[str, str], str] = {
         "used as a number",
         f"{TASK_ADVICE}; for a loop, let a task return the list, and write my_task.map(…)",
     ): "int float complex index round trunc floor ceil",
-    ("used as a path", "pass it to a task, and open the file there"): "fspath",
+    ("used as a path", "pass it to a task, and open the file there"): "fspath vfspath",
     ("called", f"{TASK_ADVICE}; only value[key] and value.field work in a workflow"): "call",
     ("changed", "pass it to a task that returns the changed value"): "setitem delitem setattr delattr",
     ("awaited", "remove await; Warrener runs async tasks itself"): "await",
