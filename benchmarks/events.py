@@ -24,7 +24,7 @@ async def ingest(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
     """Measure the throughput of AMQP events through a source with a filter and a key, up to the last signal."""
     rule = {"filter": "event.id >= 0", "key": "event.id", "map": {"signal": "seen"}, "rate": 1_000_000}
     async with _open_client(installation) as client:
-        await client.apply_sources({"sources": {"bench": rule}})
+        await client.apply({"sources": {"bench": rule}})
         cpu_by, begun = installation.get_cpu_s_by_service(), time.perf_counter()
         for first in range(0, tasks, _BATCH_SIZE):
             numbers = range(first, min(tasks, first + _BATCH_SIZE))
@@ -32,7 +32,7 @@ async def ingest(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
                 [Message(INGEST_EXCHANGE, "bench", "", b'{"id":%d}' % n, str(n)) for n in numbers]
             )
         await _wait_for_store(installation, lambda tx: tx.events.get_last_offset() >= 2 * tasks)
-        seconds, (source,) = time.perf_counter() - begun, await client.list_consumers("source")
+        seconds, (source,) = time.perf_counter() - begun, await client.get("sources")
         _expect(source.counts == {"accepted": tasks}, f"the source has the unexpected counts {source.counts}")
         return {
             "events": tasks,
@@ -57,7 +57,7 @@ async def announcements(installation: BenchmarkInstallation, tasks: int) -> dict
             sizes_mib.append(installation.get_rss_mib())
         await _wait_for_store(installation, lambda tx: "consumers" not in tx.events.get_next_due_times())
         seconds, number = time.perf_counter() - begun, rounds * _BATCH_SIZE
-        taken = sum(consumer.counts.get("accepted", 0) for consumer in await client.list_consumers("trigger"))
+        taken = sum(consumer.counts.get("accepted", 0) for consumer in await client.get("triggers"))
         _expect(taken == number, f"the triggers consumed {taken} of {number} announcements")
     memory = {"early_rss_mib": round(sizes_mib[rounds // 5]), "rss_mib": round(installation.get_rss_mib())}
     return {"announcements": number, "per_s": round(number / seconds), **memory}
@@ -92,7 +92,7 @@ async def fanout(installation: BenchmarkInstallation, tasks: int) -> dict[str, f
 async def subscribe_to_all(installation: BenchmarkInstallation) -> AsyncIterator[None]:
     """Subscribe to all events for the duration of the context, without consuming them."""
     async with _open_client(installation) as client:
-        await client.subscribe("all")
+        await client.apply({"subscriptions": {"all": {}}})
     yield
     await _wait_for_store(installation, lambda tx: tx.events.get_last_offset() > 0)
 

@@ -91,7 +91,7 @@ groups:
           summary: More than a quarter of the attempts in the queue {{ $labels.queue }} fail or are lost.
           description: >-
             Find the cause in `warrener_attempt_failures_total`, and the host in `warrener_worker_attempts_total`. If one
-            host is at fault, run `warrener workers drain --host HOST`.
+            host is at fault, run `warrener pause host/HOST`.
 
       - alert: WarrenerDeadLetters
         expr: max by (job) (last_over_time(warrener_dead_letters[2m])) > 0
@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: "{{ $value }} messages could not be processed."
           description: >-
-            Run `warrener admin dead-letters list`. Fix the cause, and then replay or delete each message.
+            Run `warrener admin get dead-letters`. Fix the cause, and then replay or delete each message.
 
       - alert: WarrenerGatewayErrors
         expr: >-

@@ -1,3 +1,4 @@
-classes:
-  near-real-time: {priority: 8, deadline: 2h}
-  reprocessing: {priority: 2, retries: 3}
+policy:
+  classes:
+    near-real-time: {priority: 8, deadline: 2h}
+    reprocessing: {priority: 2, retries: 3}

@@ -12,6 +12,7 @@ _SCOPES = {
     RoleScope.PROJECT: "the selected project",
     RoleScope.OBJECT: "the object's project",
     RoleScope.BODY: "each run's project",
+    RoleScope.SECTIONS: "as for the `PUT` of each section",
     RoleScope.LIST: "the selected project, or else any",
     RoleScope.SHARED: "any project",
 }

@@ -76,12 +76,10 @@ class DataCampaign:
 
     async def _set_up(self, undo: AsyncExitStack, occurrences: int) -> None:
         client, name = self._client, self._name
-        await client.subscribe(name, project=name, topics=["runs", "data"], amqp=True)
-        undo.push_async_callback(client.unsubscribe, name, project=name)
+        await client.apply({"subscriptions": {name: {"topics": ["runs", "data"], "amqp": True}}}, project=name)
+        undo.push_async_callback(client.delete, f"subscription/{name}", project=name)
         rule = {"filter": "event.size > 0", "key": "event.id"}
-        await client.apply_sources(
-            {"sources": {name: {**rule, "map": {"announce": "raw/{{ event.id }}"}}}}, project=name
-        )
+        await client.apply({"sources": {name: {**rule, "map": {"announce": "raw/{{ event.id }}"}}}}, project=name)
         undo.push_async_callback(self._remove_source)
 
         async def deploy(workflow: str, makes: str, key: str, **top: Any) -> None:
@@ -109,9 +107,9 @@ class DataCampaign:
             self._expect_chain(f"at-{instant:%H%M%S}")
 
     async def _remove_source(self) -> None:
-        await self._client.discard_deliveries("source", self._name, project=self._name)
+        await self._client.discard(f"source/{self._name}", project=self._name)
         with suppress(ConflictError):  # The source's unprocessed events will count as lost.
-            await self._client.remove_source(self._name, project=self._name)
+            await self._client.delete(f"source/{self._name}", project=self._name)
 
     def _expect_chain(self, key: str) -> None:
         fails = key.startswith("bad")
@@ -159,7 +157,7 @@ class DataCampaign:
         """Fetch the schedule's occurrences and the events' outcomes, which subscriptions do not report."""
         client, name = self._client, self._name
         page = await client.list_occurrences("clock", project=name, limit=2 * _MAX_OCCURRENCES)
-        (source,) = await client.list_consumers("source", project=name)
+        (source,) = await client.get("sources", project=name)
         occurrences = Counter(
             ("occurrence", format_timestamp(occurrence.logical_time), occurrence.run_state or occurrence.state)
             for occurrence in page.occurrences

@@ -63,7 +63,7 @@ async def test_each_selected_item_gets_a_request_and_a_result(
 ) -> None:
     problems.allow("^HTTP 404: DELETE")
     for name in ("first", "second", "kept"):
-        await ui_server.client.set_limit(name, 1)
+        await ui_server.client.apply({"limits": {name: 1}})
     custom.content = """
     <form id="bulk" data-method="DELETE" action="{{ api_url('limits') }}/{name}" data-each="name"
       data-confirm="Remove {count} limits?"><button class="button">Remove</button></form>
@@ -80,13 +80,13 @@ async def test_each_selected_item_gets_a_request_and_a_result(
     assert await find_axe_violations(page) == []
     await page.keyboard.press("Enter")  # The safe choice has the focus.
     await expect(page.locator("#bulk")).not_to_have_attribute("aria-busy", "true")
-    assert len(await ui_server.client.list_limits()) == 3
+    assert len(await ui_server.client.get("limits")) == 3
 
     await page.locator("#bulk button").click()
     await page.get_by_role("alertdialog").get_by_role("button", name="Remove").click()
     await expect(page.locator(".action-result p")).to_have_text("2 of 3 succeeded, 1 failed.")
     await expect(page.locator(".action-result li")).to_contain_text(["unknown: ", "first: done", "second: done"])
-    assert [limit.name for limit in await ui_server.client.list_limits()] == ["kept"]
+    assert [limit.name for limit in await ui_server.client.get("limits")] == ["kept"]
 
 
 async def test_form_keeps_its_input_until_it_succeeds_and_is_sent_once(

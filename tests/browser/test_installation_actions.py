@@ -82,11 +82,11 @@ async def test_pause_and_resume_a_schedule(page: Page, ui_server: UiServer):
     await press(page, "Pause schedule…")
     await page.get_by_label("Reason").fill("Audit")
     await confirm(page, "Pause")
-    assert (await read(ui_server, "/schedules/report"))["pause_reason"] == "web UI: Audit"
+    assert (await read(ui_server, "/deployments/report"))["pause_reason"] == "web UI: Audit"
     await press(page, "Resume schedule")
     await confirm(page, "Resume schedule")
     await expect(page.locator(".page-title .state")).to_have_text("Scheduled")
-    assert (await read(ui_server, "/schedules/report"))["state"] == "active"
+    assert (await read(ui_server, "/deployments/report"))["state"] == "active"
 
 
 async def test_preview_create_pause_resume_and_cancel_a_backfill(page: Page, ui_server: UiServer):
@@ -108,7 +108,7 @@ async def test_preview_create_pause_resume_and_cancel_a_backfill(page: Page, ui_
         if state == "cancelled":
             await confirm(page, button)
         await expect(page.locator("#workflow-view .state")).to_have_text(state.capitalize())
-        (backfill,) = (await read(ui_server, "/schedules/report"))["backfills"]
+        (backfill,) = (await read(ui_server, "/deployments/report"))["backfills"]
         assert (backfill["state"], backfill["total"]) == (state, 3)
 
 
@@ -192,10 +192,10 @@ async def test_replay_and_delete_dead_letters(page: Page, ui_server: UiServer):
             ids = {letter.message_id for letter in letters}
             return (ids & {"m0", "m1", "m2"}, len(ids)) == (original, len(original) + replayed)
 
-        await wait_until(ui_server.client.list_dead_letters, is_expected)
+        await wait_until(lambda: ui_server.client.get("dead-letters"), is_expected)
 
     await create_dead_letters(ui_server, 3)
-    ids = {letter.message_id: letter.id for letter in await ui_server.client.list_dead_letters()}
+    ids = {letter.message_id: letter.id for letter in await ui_server.client.get("dead-letters")}
     for message, button, left in (("m0", "Delete", {"m1", "m2"}), ("m1", "Replay", {"m2"})):
         await page.goto(f"dead-letters/{ids[message]}")
         await press(page, button)

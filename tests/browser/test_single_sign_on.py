@@ -64,7 +64,7 @@ async def test_existing_user_is_linked_and_logs_in_with_browser_and_cli(
     user = Terminal.create(tmp_path, WARRENER_GATEWAY=url)
     problems.allow(f"{glewlwyd.url}|403")
     glewlwyd.set_user("grace", name="Grace.Hopper", groups=["navy"])
-    for line in ("admin users add grace-hopper", "projects set-member default navy submitter --group"):
+    for line in ("admin users add grace-hopper", "admin projects set-member default navy submitter --group"):
         await asyncio.to_thread(admin.check_output, *line.split())
 
     await page.goto("runs?state=failed")
@@ -81,17 +81,17 @@ async def test_existing_user_is_linked_and_logs_in_with_browser_and_cli(
     await log_out(page, problems)
     await expect(page.get_by_role("link", name="Log in with single sign-on")).to_be_visible()
 
-    assert "as grace-hopper." in await run_with_input(user, "login", "--no-browser", page=page)
-    assert "submitter" in await run_with_input(user, "whoami")
+    assert "as grace-hopper." in await run_with_input(user, "auth", "login", "--no-browser", page=page)
+    assert "submitter" in await run_with_input(user, "auth", "whoami")
     credential = load_credential(url)
     assert credential is not None
 
     other_host = Terminal.create(tmp_path, XDG_CONFIG_HOME=str(tmp_path / "other"))
-    paste = ("login", url, "--with-token")
+    paste = ("auth", "login", url, "--with-token")
     assert "as grace-hopper." in await run_with_input(other_host, *paste, text=credential.token)
-    assert "stays valid" in await run_with_input(other_host, "logout", url)
+    assert "stays valid" in await run_with_input(other_host, "auth", "logout", url)
 
-    assert await run_with_input(user, "logout") == f"Logged out of {url}.\n"
+    assert await run_with_input(user, "auth", "logout") == f"Logged out of {url}.\n"
     assert load_credential(url) is None
     await wait_until(lambda: run_with_input(other_host, *paste, text=credential.token), lambda text: "invalid" in text)
 

@@ -322,7 +322,7 @@ def test_list_commands_show_runs_workers_and_dead_letters(terminal: Terminal) ->
     workers = terminal.run("workers").stdout
     for kind in ("env", "stage", "job", "call numbers"):
         assert kind in workers
-    assert terminal.run("admin", "dead-letters", "list").stdout == "There are no dead letters.\n"
+    assert terminal.run("admin", "get", "dead-letters").stdout == "There are no dead letters.\n"
     assert json.loads(terminal.run("runs", "--json", "--owner", "lists").stdout)["runs"][0]["id"] == run
 
 
@@ -364,7 +364,7 @@ def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
         (("status", "zzzzzz"), 2, "there is no run zzzzzz"),
         (("status", "ab"), 2, "there is no run ab"),
         (("why", "/"), 2, "RUN or RUN/TASK"),
-        (("admin", "dead-letters", "show", "7"), 2, "no dead letter 7"),
+        (("admin", "get", "dead-letter/7"), 2, "no dead letter 7"),
         (("runs", "--state", "faild"), 2, "did you mean 'failed'?"),
     ],
 )
@@ -382,7 +382,7 @@ def test_invalid_input_prints_one_line_error(
 # ── with no services running ────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("args", [("runs",), ("workers",), ("admin", "dead-letters", "list")])
+@pytest.mark.parametrize("args", [("runs",), ("workers",), ("admin", "get", "dead-letters")])
 def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tuple[str, ...]) -> None:
     done = offline.run(*args)
     assert done.returncode == 1

@@ -315,7 +315,7 @@ def tenant(engine, make_user) -> Iterator[User]:
     with subprocess.Popen(command, cwd=home, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as up:
         try:
             assert any(b"http://" in line for line in up.stdout)
-            admin.warrener("pools", "update", "default", "--require-containers")
+            admin.warrener("admin", "pools", "update", "default", "--require-containers")
             yield User(data / "default", admin.env)
         finally:
             up.terminate()
@@ -399,7 +399,7 @@ async def test_two_projects_share_a_pool_of_a_fleet(make_user, busybox, tmp_path
             await wait_for_gateway(client, healthy=True)
             users = {name: log_in(await create_user(store, f"{name}-user", {name: "submitter"})) for name in projects}
         options = ["--all-projects", "--require-containers", "--broker", fleet.rabbitmq.url]
-        log_in(token).warrener("pools", "add", "shared", *options)
+        log_in(token).warrener("admin", "pools", "add", "shared", *options)
         broker = fleet.rabbitmq.add_user(
             fleet.rabbitmq.url, "pool.shared.1", **get_pool_permissions("shared")._asdict()
         )

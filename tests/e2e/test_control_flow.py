@@ -69,7 +69,7 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
     second = wf.task("second", needs=[first], shell="test -e fixed")
     wf.task("third", needs=[second], argv=["true"])
     run = client.submit(wf)
-    assert "is paused" in terminal.check_output("runs", "pause", run.id, "--reason", "lunch")
+    assert "is paused" in terminal.check_output("pause", run.id, "--reason", "lunch")
     directory = terminal.directory / "state/site/runs" / run.id
     while not directory.exists():
         assert client.get_status(run.id, wait_s=5).state == "running"
@@ -78,7 +78,7 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
         client.get_status(run.id, wait_s=1, etag="")
     assert client.get_task(run.id, "second").state == "waiting"
     assert "has been paused since" in terminal.check_output("why", f"{run.id}/second")
-    terminal.check_output("runs", "resume", run.id)
+    terminal.check_output("resume", run.id)
     assert run.wait(60).state == "failed"
     terminal.check_output("tasks", "skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
     assert run.wait(60).state == "succeeded"

@@ -100,10 +100,10 @@ def test_data_and_events_documentation_examples_work(terminal: Terminal, client:
     client.submit(terminal.directory / "data0.yaml")
     wait_until_sync(lambda: client.get_dataset("maps").versions)
     assert "← sst/2026-03-01 v1  checked, by fetch" in terminal.check_output("data", "show", "maps", "--upstream")
-    terminal.check_output("events", "sources", "apply", "events0.yaml")
+    terminal.check_output("admin", "apply", "events0.yaml")
     terminal.check_output("events", "ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
-    wait_until_sync(lambda: client.list_deliveries("source", "granules"))
-    assert "the event is not valid JSON" in terminal.check_output("events", "sources", "history", "granules")
+    wait_until_sync(lambda: client.list_history("source/granules"))
+    assert "the event is not valid JSON" in terminal.check_output("events", "history", "source/granules")
     assert "Version 2 of sst/2026-03-01 is retracted" in terminal.check_output("data", "retract", "sst/2026-03-01")
 
 
@@ -111,11 +111,20 @@ def test_signed_webhook_is_ingested_once_and_delivered_in_order(
     client: Client, address: str, external_server: str
 ) -> None:
     rule = {"map": {"announce": "hooked/{{ event }}"}}
-    client.apply_sources({"sources": {"signed": {**rule, "secret": "secret://s"}, "closed": rule}})
+    client.apply({"sources": {"signed": {**rule, "secret": "secret://s"}, "closed": rule}})
     with pytest.raises(InvalidRequestError, match="not public"):
-        client.subscribe("out", webhook=address, secret="secret://s")
-    client.subscribe(
-        "out", topics=["data"], datasets=["hooked"], webhook=f"http://{external_server}/hook", secret="secret://s"
+        client.apply({"subscriptions": {"out": {"webhook": address, "secret": "secret://s"}}})
+    client.apply(
+        {
+            "subscriptions": {
+                "out": {
+                    "topics": ["data"],
+                    "datasets": ["hooked"],
+                    "webhook": f"http://{external_server}/hook",
+                    "secret": "secret://s",
+                }
+            }
+        }
     )
     with httpx.Client(
         base_url=f"{address}/api/v1", headers={"Content-Type": "application/json"}, timeout=60

@@ -122,12 +122,12 @@ def test_parameter_sweep_agrees_with_theory_and_computes_only_new_points(tmp_pat
 def test_satellite_downlink_overtakes_reprocessing(tmp_path: Path) -> None:
     with copy_example("satellite-ingest", tmp_path) as example, example.serve("warrener up"):
         example.run("python prepare.py")
-        example.run("warrener admin policy apply")
-        example.run("warrener runs pause")
+        example.run("warrener admin apply")
+        example.run("warrener pause")
         archive = example.run("warrener submit ingest.yaml -p source=archive").strip()
         downlink = example.run("warrener submit ingest.yaml -p source=downlink").strip()
         example.poll("warrener tasks list")
-        example.run("warrener runs resume")
+        example.run("warrener resume")
         example.run("warrener status last --watch")
         example.terminal.check_output("status", archive, "--watch")
         granules = list_jobs(example, archive) + list_jobs(example, downlink)

@@ -35,7 +35,7 @@ def test_environment_and_remote_file_survive_a_killed_worker_and_a_purge(sshd: S
             fleet.run(name, [sys.executable, "-m", f"warrener_services.{service}"], **hpc)
         wait_until_sync((fleet.state / "gateway.sock").exists, timeout_s=200)
         with Client(f"unix:{fleet.state}/gateway.sock") as client:
-            client.apply_targets({"targets": {"hpc": {}}}, after=0)
+            client.apply({"targets": {"hpc": {}}})
             run = client.submit({"workflow": "w", "defaults": {"pip": []}, "tasks": tasks}, target="hpc")
             try:
                 wait_until_sync((tmp_path / "ran").exists, timeout_s=200)

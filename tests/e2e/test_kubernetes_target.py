@@ -49,6 +49,6 @@ def test_submitted_run_uses_the_configured_target_and_its_init_lines(
     (tmp_path / "targets.yaml").write_text("targets: {local: {init: [export SITE=lab]}}")
     (tmp_path / "w.yaml").write_text("workflow: w\ntasks: {a: {shell: echo $SITE $HOSTNAME}}")
     with terminal.run_up():
-        terminal.check_output("admin", "targets", "apply", "targets.yaml")
+        terminal.check_output("admin", "apply", "targets.yaml")
         run = terminal.submit("w.yaml")
         wait_until_sync(lambda: "lab wr-" in terminal.run("logs", run, "a").stdout, timeout_s=120)

@@ -29,13 +29,13 @@ def test_limit_applies_across_runs_and_lists_its_holders(tmp_path: Path) -> None
     with terminal.run_up("--slots", "6"):
         for command in ("validate", "submit"):
             assert "there is no limit licence" in terminal.run(command, "work.yaml").stderr
-        terminal.check_output("admin", "limits", "set", "licence", "2", "--reason", "two seats")
+        terminal.check_output("admin", "set", "limit/licence", "2", "reason=two seats")
         runs = [terminal.submit("work.yaml").split()[0] for _ in range(2)]
         wait_until_sync(lambda: log.exists() and log.read_text().count("+") == 2)
-        (limit,) = json.loads(terminal.check_output("admin", "limits", "--json"))
+        (limit,) = json.loads(terminal.check_output("admin", "get", "limits", "--json"))
         assert (limit["maximum"], limit["used"], limit["waiting"]) == (2, 2, 6)
         assert "its limit licence has 2 of 2 units in use" in terminal.check_output("why", runs[1])
-        assert f"{runs[0]}/each" in terminal.check_output("admin", "limits", "show", "licence")
+        assert f"{runs[0]}/each" in terminal.check_output("admin", "get", "limit/licence")
         go.touch()
         for run in runs:
             assert "succeeded" in terminal.check_output("status", run, "--watch")

@@ -102,7 +102,7 @@ def fleet(minio: MinioServer, tmp_path_factory: pytest.TempPathFactory) -> Itera
         fleet.start("jobs")
         fleet.start("other", WARRENER_TARGET_NAME="other")
         wait_until_sync((services.state / "gateway.sock").exists, timeout_s=200)
-        client.apply_targets({"targets": {"other": {}, "hpc": {}, "pods": {}}}, after=0)
+        client.apply({"targets": {"other": {}, "hpc": {}, "pods": {}}})
         yield fleet
 
 

@@ -228,14 +228,14 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     tasks = {"job": {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done"}}
     first = await client.submit({"workflow": "first", "tasks": tasks})
     await wait_for_state(client, first.id, "job", "running")
-    output = await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submision")
+    output = await asyncio.to_thread(warrener, testbed, "pause", "worker/job-submision")
     assert (output.returncode, "did you mean 'job-submission'?" in output.stderr) == (2, True)
-    await asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--reason", "new disk")
+    await asyncio.to_thread(warrener, testbed, "pause", "worker/job-submission", "--reason", "new disk")
     draining = await until(
         lambda: worker(client, "job-submission"), lambda item: item.state == "draining" and not item.free
     )
     assert draining.note.endswith(": new disk")
-    waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "workers", "drain", "job-submission", "--wait"))
+    waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "pause", "worker/job-submission", "--wait"))
     second = await client.submit({"workflow": "second", "tasks": tasks})
     await wait_for_state(client, second.id, "job", "ready")
     why = await client.explain_run(second.id)
@@ -249,7 +249,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
         await restart(testbed, name)
     await until(lambda: worker(client, "job-submission"), lambda item: item.state == "drained" and item.limit == 0)
     assert (await client.get_task(second.id, "job")).state == "ready"
-    await asyncio.to_thread(warrener, testbed, "workers", "resume", "job-submission")
+    await asyncio.to_thread(warrener, testbed, "resume", "worker/job-submission")
     await wait_for_state(client, second.id, "job", "succeeded")
 
 

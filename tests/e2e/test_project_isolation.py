@@ -132,7 +132,7 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
     params = {"db": {"type": "secret", "default": "secret://db"}}
     workflow = {"workflow": "leaks", "params": params, "notify": "secret://chat", "tasks": tasks}
     server.web.pages["/events"] = FakeResponse()
-    server.ocean.subscribe("all", webhook=server.web.url("/events"), secret="secret://key")
+    server.ocean.apply({"subscriptions": {"all": {"webhook": server.web.url("/events"), "secret": "secret://key"}}})
     (file := server.directory / "data/ocean/functions.py").write_text(FUNCTIONS)
     handles = [server.ocean.submit(workflow), server.admin.submit(file, project="ocean")]
     foreign, runs = server.land.submit(workflow).id, [run.wait().id for run in handles]
@@ -149,7 +149,7 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
     # The same reference means another webhook in each project.
     assert [[run in get_posts(project) for run in (runs[0], foreign)] for project in PROJECTS] == [[1, 0], [0, 1]]
     assert foreign not in get_posts("events")
-    server.terminal.check_output("report", runs[0], "-o", "report.html")
+    server.terminal.check_output("runs", "report", runs[0], "-o", "report.html")
     with httpx.Client(headers=bearer(TOKEN), timeout=60) as http:
         visits = crawl(http, server.url, ["/", *(f"/runs/{run}" for run in runs)], runs=runs, exhaustive=runs)
     state_files = filter(Path.is_file, (server.directory / "state").rglob("*"))
@@ -188,15 +188,15 @@ def test_sources_with_the_same_name_are_independent(server: SharedServer) -> Non
 
     rule = {"secret": "secret://key", "map": {"announce": "sst"}}
     with pytest.raises(InvalidRequestError, match="no file projects/ocean/webhooks/db"):
-        server.ocean.apply_sources({"sources": {"s": rule | {"secret": "secret://db"}}})
-    server.ocean.apply_sources({"sources": {"s": rule}})
-    assert server.land.list_consumers("source") == []
+        server.ocean.apply({"sources": {"s": rule | {"secret": "secret://db"}}})
+    server.ocean.apply({"sources": {"s": rule}})
+    assert server.land.get("sources") == []
     with pytest.raises(NotFoundError):
         server.land.ingest("s", ["1"])
-    assert server.land.apply_sources({"sources": {"s": rule}}).changes == ["+ s"]
+    assert server.land.apply({"sources": {"s": rule}}).changes[0].outcome == "created"
     assert [post("ocean", "land"), post("default", "ocean"), post("ocean", "ocean")] == [401, 401, 202]
-    server.land.remove_source("s")
-    wait_until_sync(lambda: server.ocean.list_deliveries("source", "s"))
+    server.land.delete("source/s")
+    wait_until_sync(lambda: server.ocean.list_history("source/s"))
     assert server.ocean.get_dataset("sst").versions
     with pytest.raises(NotFoundError):
         server.land.get_dataset("sst")
@@ -252,8 +252,8 @@ def test_environment_is_neither_reused_nor_readable_by_another_project(server: S
 
 def test_limit_of_a_project_is_hidden_from_others_and_unusable_even_through_a_template(server: SharedServer) -> None:
     for name in ("project:ocean:db", "p*"):
-        server.admin.set_limit(name, 1)
-    assert [len(client.list_limits()) for client in (server.ocean, server.land)] == [2, 1]
+        server.admin.apply({"limits": {name: 1}})
+    assert [len(client.get("limits")) for client in (server.ocean, server.land)] == [2, 1]
     task, params = {"shell": "true", "limits": ["p{{ params.rest }}"]}, {"rest": "roject:ocean:db"}
     assert run_task(server.ocean, task, params=params).state == "succeeded"
     with pytest.raises(InvalidRequestError, match="belongs to another project"):

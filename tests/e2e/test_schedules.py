@@ -31,7 +31,7 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         assert "beat is deployed as version 1. It next fires on" in terminal.check_output("deploy", "beat.yaml")
         wait_until_sync(lambda: log.exists() and len(log.read_text().split()) >= 3)
         assert "IST" in terminal.check_output("workflows", "schedules", "next", "beat")
-        terminal.check_output("workflows", "schedules", "pause", "beat", "--reason", "enough")
+        terminal.check_output("pause", "schedule/beat", "--reason", "enough")
         assert "paused" in terminal.check_output("workflows", "schedules")
         assert "3 of 3 done." in terminal.check_output("workflows", "backfills", "create", *RANGE)
         assert "finished" in terminal.check_output("workflows", "backfills", "list")
@@ -49,7 +49,7 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         file.write_text(file.read_text().replace("1s", "1h"))
         assert "~ schedule.every" in terminal.check_output("deploy", "beat.yaml")
         assert "enough" in terminal.check_output("workflows", "show", "beat")
-        assert "did you mean 'beat'" in terminal.run("workflows", "schedules", "resume", "beet").stderr
+        assert "did you mean 'beat'" in terminal.run("resume", "schedule/beet").stderr
         run = terminal.submit("beat.yaml", "-p", "at=never", "--in", "1h", "--expires", "5m").split()[0]
         assert "is scheduled to start at" in terminal.check_output("why", run)
         terminal.check_output("workflows", "undeploy", "beat")

@@ -72,31 +72,31 @@ def test_unsatisfiable_requirement_is_reported_at_submission(terminal: Terminal,
 
 def test_class_can_be_restricted_paused_and_resumed(terminal: Terminal, directory: Path) -> None:
     (directory / "scheduling.yaml").write_text(
-        "classes: {batch: {allow: {projects: [nisar]}}}\nshares: {by: project}\n"
+        "policy:\n  classes: {batch: {allow: {projects: [nisar]}}}\n  shares: {by: project}\n"
     )
-    terminal.check_output("admin", "policy", "apply", "scheduling.yaml")
-    terminal.check_output("runs", "pause", "class=batch", "--reason", "quarter end")
+    terminal.check_output("admin", "apply", "scheduling.yaml")
+    terminal.check_output("pause", "class/batch", "--reason", "quarter end")
     assert "may not use the class batch" in terminal.run("submit", write(directory, "task_class: batch")).stderr
-    assert "class batch is paused" in terminal.check_output("admin", "policy")
+    assert "class batch is paused" in terminal.check_output("admin", "get", "policy")
     run = terminal.submit("one.yaml", "--project", "nisar").split()[0]
     wait_until_sync(
-        lambda: "resume it with `warrener runs resume class=batch`" in terminal.check_output("why", run, "--json")
+        lambda: "resume it with `warrener resume class/batch`" in terminal.check_output("why", run, "--json")
     )
-    terminal.check_output("runs", "resume", "class=batch")
+    terminal.check_output("resume", "class/batch")
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
 
 def test_why_explains_limit_units_rate_limit_and_cancel_reason(terminal: Terminal, directory: Path) -> None:
-    terminal.check_output("admin", "limits", "set", "disk", "2")
+    terminal.check_output("admin", "set", "limit/disk", "2")
     (directory / "holder.yaml").write_text("workflow: holder\ntasks: {a: {argv: [sleep, '600'], limits: disk}}\n")
     holder = terminal.submit("holder.yaml").split()[0]
-    wait_until_sync(lambda: "1 of 2 in use" in terminal.check_output("admin", "limits", "show", "disk"))
+    wait_until_sync(lambda: "1 of 2 in use" in terminal.check_output("admin", "get", "limit/disk"))
     heavy = terminal.submit(write(directory, "limits: {name: disk, units: 2}")).split()[0]
     wait_until_sync(lambda: "units in use, and it needs 2" in terminal.check_output("why", heavy, "--json"))
-    assert "Ready tasks that need more than this: 1." in terminal.check_output("admin", "limits", "set", "disk", "1")
+    assert "Ready tasks that need more than this: 1." in terminal.run("admin", "set", "limit/disk", "1").stderr
     terminal.check_output("cancel", heavy, holder, "--reason", "no room")
     wait_until_sync(lambda: "Reason: no room." in terminal.check_output("why", heavy, "--json"))
-    terminal.check_output("admin", "limits", "set", "api", "--rate", "1/1h")
+    terminal.check_output("admin", "set", "limit/api", "rate=1/1h")
     rated = terminal.submit(write(directory, "limits: api, for_each: [1, 2]")).split()[0]
     wait_until_sync(
         lambda: "but its limit api restricts task starts to 1/1h" in terminal.check_output("why", rated, "--json")
@@ -104,8 +104,8 @@ def test_why_explains_limit_units_rate_limit_and_cancel_reason(terminal: Termina
 
 
 def test_why_explains_task_blocked_by_strict_reserve(terminal: Terminal, directory: Path) -> None:
-    (directory / "strict.yaml").write_text("classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
-    terminal.check_output("admin", "policy", "apply", "strict.yaml")
+    (directory / "strict.yaml").write_text("policy:\n  classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
+    terminal.check_output("admin", "apply", "strict.yaml")
     description = "strict reserves leave only 3 of the 4 slots of task queue job, and the task needs 4"
     write(directory, "slots: 4")
     run = terminal.submit("one.yaml").split()[0]

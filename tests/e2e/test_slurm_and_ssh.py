@@ -253,7 +253,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
     (tmp_path / "named.yaml").write_text(NAMED)
     (tmp_path / "wrong.yaml").write_text(NAMED.replace("partition: large", "partition: small"))
     with terminal.run_up():
-        assert "Version 1 applies" in terminal.check_output("admin", "targets", "apply", "targets.yaml")
+        assert "created" in terminal.check_output("admin", "apply", "targets.yaml")
         refused = terminal.run("submit", "wrong.yaml")
         assert refused.returncode == 2
         assert "jobs on hpc cannot use the partition 'small'; allowed values: large" in refused.stderr
@@ -280,12 +280,12 @@ def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
     workflow = {"workflow": "own", "tasks": {"t": {"argv": ["true"], "target": "hpc"}}}
     workflow["tasks"]["items"] = {**workflow["tasks"]["t"], "for_each": [1, 2]}
     with terminal.run_up(), Client(f"unix:{tmp_path}/state/gateway.sock") as client:
-        client.apply_targets({"targets": {"hpc": hpc}}, after=0)
+        client.apply({"targets": {"hpc": hpc}})
         with pytest.raises(InvalidWorkflowError, match="has no account on hpc"):
             client.submit(workflow, owner="eve")
         waiting = client.submit(workflow, owner="bob")
         client.submit(workflow, owner="ada").result(timeout=60)
         client.add(waiting.id, {"workflow": "own", "tasks": {"more": workflow["tasks"]["t"]}})
         assert "WARRENER_TARGET_NAME=hpc WARRENER_ACCOUNT=chem" in terminal.check_output("why", f"{waiting.id}/more")
-        client.pause_target("hpc")
+        client.pause("target/hpc")
         wait_until_sync(lambda: any(worker.state == "drained" for worker in client.list_workers()))

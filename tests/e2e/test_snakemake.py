@@ -84,7 +84,7 @@ def state(tmp_path_factory) -> Iterator[Path]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(terminal_module, "WARRENER", str(BIN / "warrener"))
         with terminal.run_up():
-            terminal.check_output("admin", "targets", "apply", "targets.yaml")
+            terminal.check_output("admin", "apply", "targets.yaml")
             yield terminal.directory / "state"
 
 

@@ -80,9 +80,9 @@ async def test_malformed_messages_are_dead_lettered_without_side_effects(
         await reports.publish(aio_pika.Message(b" " * 1_100_000, type="submit/1"), "submissions")
         await dispatches.publish(aio_pika.Message(b"{}", type="dispatches/1", headers={"signature": "00"}), "job")
     fleet.wait_until(
-        "scheduler", lambda: len(json.loads(run_cli(fleet, "admin", "dead-letters", "list", "--json"))) >= 7
+        "scheduler", lambda: len(json.loads(run_cli(fleet, "admin", "get", "dead-letters", "--json"))) >= 7
     )
-    listed = run_cli(fleet, "admin", "dead-letters", "list")
+    listed = run_cli(fleet, "admin", "get", "dead-letters")
     for reason in ("malformed", "this service supports submit/1", "n�ul/1", "???", "(none)", "(limit: ", "signed"):
         assert reason in listed
     assert "succeeded" in run_cli(fleet, "submit", "-", "--watch", stdin=WORKFLOW)

@@ -45,7 +45,7 @@ def test_applied_targets_file_is_read_without_its_plugins() -> None:
 async def test_gateway_rejects_targets_file_whose_plugin_is_missing(tmp_path: Path) -> None:
     async with run_gateway(make_settings(tmp_path)) as client:
         with pytest.raises(InvalidWorkflowError, match="No target type named 'missing'"):
-            await client.apply_targets(TARGETS_FILE, after=0)
+            await client.apply(TARGETS_FILE)
 
 
 def test_broken_default_builder_is_reported_as_problem_of_workflow(monkeypatch: pytest.MonkeyPatch) -> None:

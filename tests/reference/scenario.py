@@ -138,7 +138,7 @@ class Scenario:
                 await self._request("PUT", f"/limits/{name}", {"maximum": maximum})
         self.cluster.advance_time(1)  # The scheduler reads the limits once per second.
         if "schedule" in self.workflow:
-            await self._request("POST", "/schedules", {"workflow": self._nest(self.workflow)})
+            await self._request("POST", "/deployments", {"workflow": self._nest(self.workflow)})
             self._wait(_SCHEDULE_EVERY_S)
         else:
             await self._submit()
@@ -231,7 +231,7 @@ class Scenario:
         how = self.rng.choice(["schedule", "schedule", "trigger", "data", "backfill", "backfill"])
         if how == "trigger":
             self._submitting = self.workflow, {}
-            if response := await self._request("POST", "/schedules/alpha/trigger", {}):
+            if response := await self._request("POST", "/deployments/alpha/trigger", {}):
                 self._locate(response["id"])
             self._submitting = None
         elif how == "data":
@@ -240,7 +240,7 @@ class Scenario:
             self.backfill_parallel = self.rng.choice([1, 1, 2])
             begins = START - timedelta(seconds=2 * _SCHEDULE_EVERY_S)
             body = {"from": begins.isoformat(), "to": START.isoformat(), "parallel": self.backfill_parallel}
-            await self._request("POST", "/schedules/alpha/backfills", body)
+            await self._request("POST", "/deployments/alpha/backfills", body)
         else:
             self._wait(_SCHEDULE_EVERY_S)
 

@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
-from warrener.api.datasets_and_events import ApplyEventSourcesRequest
 from warrener.core.json_utils import dump_json
 from warrener.core.users import MemberKind
 from warrener.db.base import Transaction
@@ -42,8 +41,8 @@ def harness() -> EventsHarness:
 
 
 def apply_sources_as(harness: EventsHarness, user: str) -> None:
-    request, rules = ApplyEventSourcesRequest(by=user, file=SOURCES), parse_sources(SOURCES)
-    asyncio.run(harness.gateway.write_journal(lambda journal: apply_sources(journal, "default", rules, request)))
+    rules = parse_sources(SOURCES)
+    asyncio.run(harness.gateway.write_journal(lambda journal: apply_sources(journal, "default", rules, user)))
 
 
 def send_event(harness: EventsHarness) -> str:
@@ -51,14 +50,14 @@ def send_event(harness: EventsHarness) -> str:
     harness.client.ingest("s", ["{}"])
     harness.advance_and_settle(minutes=1)
     harness.finish_attempts()
-    return harness.client.list_deliveries("source", "s")[0].detail
+    return harness.client.list_history("source/s")[0].detail
 
 
 @pytest.mark.parametrize(("loss", "owner"), [("disabled", "ada--x"), *((loss, "ada") for loss in LOSSES)])
 def test_deployment_stops_with_its_owner_until_it_has_another(harness: EventsHarness, loss: str, owner: str) -> None:
     workflow = {**WORKFLOW, "schedule": "* * * * *"}
     harness.client.deploy(workflow, owner=owner)
-    harness.client.apply_sources(SOURCES)
+    harness.client.apply(SOURCES)
     assert not send_event(harness)
 
     harness.transact(LOSSES[loss])
@@ -67,7 +66,7 @@ def test_deployment_stops_with_its_owner_until_it_has_another(harness: EventsHar
     assert [run.owner for run in harness.list_runs_of("w")] == [owner] * 2
 
     harness.client.deploy(workflow, owner="carl")
-    harness.client.replay_deliveries("source", "s")
+    harness.client.replay("source/s")
     harness.advance_and_settle(minutes=1)
     assert sorted(run.owner for run in harness.list_runs_of("w")) == [owner, owner, "carl", "carl"]
 

@@ -20,14 +20,14 @@ DAYS = f"{['2026-01-01'] * 100} | {'date | ' * 7}length > 0"
 
 def with_source(**rule: Any) -> EventsHarness:
     events_harness = EventsHarness()
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"signal": "x"}, **rule}}})
+    events_harness.client.apply({"sources": {"s": {"map": {"signal": "x"}, **rule}}})
     return events_harness
 
 
 def count_left_after_one_step(events_harness: EventsHarness, event: Any, number: int) -> int:
     events_harness.client.ingest("s", [json.dumps(event)] * number)
     run_sync(events_harness.event_processor.step())
-    return events_harness.client.list_consumers("source")[0].lag
+    return events_harness.client.get("sources")[0].lag
 
 
 @pytest.mark.parametrize(
@@ -47,14 +47,14 @@ def test_expensive_events_are_spread_over_several_steps(rule: dict[str, Any], ev
 def test_announcements_to_many_subscribers_are_spread_over_several_steps() -> None:
     events_harness = with_source(map={"announce": {"dataset": "a", "uri": "é" * 1_900}})
     for n in range(20):
-        events_harness.client.subscribe(f"s{n}")
+        events_harness.client.apply({"subscriptions": {f"s{n}": {}}})
     assert 0 < count_left_after_one_step(events_harness, 1, 100) < 100
 
 
 def test_batch_of_expensive_events_closes_before_exceeding_one_step() -> None:
     events_harness = with_source(filter=DAYS, batch={"max": 1_000})
     count_left_after_one_step(events_harness, 1, 100)
-    assert events_harness.client.list_consumers("source")[0].counts.get("accepted", 0) > 1
+    assert events_harness.client.get("sources")[0].counts.get("accepted", 0) > 1
 
 
 def test_oversized_broker_event_is_stored_truncated() -> None:
@@ -69,7 +69,7 @@ def test_oversized_broker_event_is_stored_truncated() -> None:
         )
     )
     events_harness.advance_and_settle()
-    (dead,) = events_harness.client.list_deliveries("source", "s", limit=1)
+    (dead,) = events_harness.client.list_history("source/s", limit=1)
     assert (dead.outcome, len(dead.event)) == ("dead", 256 * 1024)
     assert "2,097,153 bytes" in dead.detail
 

@@ -148,7 +148,7 @@ async def test_client_sending_oversized_body_receives_413(client: AsyncClient, p
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connection_limits, "IO_TIMEOUT_S", 30.0):
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
-            answer = await other.put("/api/v1/config/log", json={"value": "x" * 10_000_000})
+            answer = await other.put("/api/v1/settings/log", json={"value": "x" * 10_000_000})
             assert answer.status_code == 413
             assert (await other.get("/health")).status_code == 200
 

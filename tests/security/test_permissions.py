@@ -32,6 +32,7 @@ import pytest_asyncio
 
 from tests.support.two_projects import (
     ADMIN_MARKER,
+    APPLICATION,
     GATE,
     MARKER,
     OTHER_MARKER,
@@ -76,6 +77,10 @@ def expect(permission: str, statuses: str, *requests: str | tuple[str, Any]) -> 
 
 
 RUN_VIEWS = ("graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details")
+PAUSED_BY_ADMINS = (
+    "workers/$worker", "hosts/$new_host", "sites/local", "targets/cluster", "circuits/target:cluster", "limits/shared",
+    "workflows/idle", "classes/batch", "task-kinds/stage", "owners/idle", "projects/idle",
+)  # fmt: skip
 SIGNED = "until_s=9999999999&signature=" + "0" * 32
 
 MATRIX = [
@@ -122,9 +127,11 @@ MATRIX = [
         "GET ~/audit-events?limit=1000", "GET /audit"),
 
     *expect("viewer project", "401 401 404 404 404 200 200 200 200 200 200",
-        "GET ~/workflows?wait_reason=true", "GET ~/workflows/nightly", "GET ~/schedules", "GET ~/schedules/nightly",
-        "GET ~/schedules/nightly/occurrences", "GET ~/datasets", "GET ~/dataset?path=nightly", "GET ~/cache",
-        "GET ~/cache/entries", "GET ~/consumers/source", "GET ~/consumers/source/nightly/deliveries",
+        "GET ~/workflows?wait_reason=true", "GET ~/workflows/nightly", "GET ~/deployments", "GET ~/deployments/nightly",
+        "GET ~/deployments/nightly/occurrences", "GET ~/datasets", "GET ~/dataset?path=nightly", "GET ~/cache",
+        "GET ~/cache/entries", "GET ~/sources", "GET ~/sources/nightly/history",
+        "GET ~/sources/nightly", "GET ~/triggers", "GET ~/triggers/$new_trigger", "GET ~/triggers/$new_trigger/history",
+        "GET ~/subscriptions/nightly",
         "GET ~/subscriptions", "GET ~/subscriptions/nightly/events", "STREAM ~/subscriptions/nightly/stream",
         "GET ~/projects/lab/members",
         "GET /workflows", "GET /workflows/nightly", "GET /workflows/nightly?view=versions", "GET /datasets",
@@ -135,36 +142,49 @@ MATRIX = [
         ("POST ~/announcements", {"announcements": [{"dataset": "$new_name"}]}),
         ("POST ~/checks", {"dataset": "nightly", "checks": {"size": "passed"}}), "GET /workflows/nightly/start"),
     *expect("submitter project", "401 401 404 404 404 403 403 202 202 202 202",
-        "POST ~/workflows/nightly/runs", "POST ~/schedules/nightly/trigger", ("POST ~/signals", {"name": "paid"}),
+        "POST ~/workflows/nightly/runs", "POST ~/deployments/nightly/trigger", ("POST ~/signals", {"name": "paid"}),
         "POST ~/sources/nightly/events", ("POST ~/sources/nightly/batches", {"events": [{"body": "{}"}]})),
     *expect("maintainer project", "401 401 404 404 404 403 403 403 403 200 200",
-        ("POST ~/schedules", {"workflow": build_scheduled("$new_name")}), "POST ~/schedules/nightly/pause",
-        "POST ~/schedules/nightly/resume", "POST ~/schedules/$new_schedule/remove",
+        ("POST ~/deployments", {"workflow": build_scheduled("$new_name")}), "POST ~/schedules/nightly/pause",
+        "POST ~/schedules/nightly/resume", "DELETE ~/deployments/$new_schedule",
         "POST ~/schedule-labels/rare/pause", "POST ~/schedule-labels/rare/resume",
         ("POST ~/retractions", {"dataset": "$new_dataset"}), ("POST ~/cache/invalidations", {"workflow": "gate"}),
-        ("POST ~/sources", {"file": {"sources": {"$new_name": SOURCE}}}), "POST ~/sources/$new_source/remove",
-        "POST ~/consumers/source/nightly/pause", "POST ~/consumers/source/nightly/resume",
-        "POST ~/consumers/source/nightly/replay", "POST ~/consumers/source/nightly/discard",
-        ("POST ~/subscriptions/$new_name", {"topics": ["data"]}), "POST ~/subscriptions/$new_subscription/remove",
+        ("PUT ~/sources/$new_name", SOURCE), "DELETE ~/sources/$new_source",
+        "POST ~/sources/nightly/pause", "POST ~/sources/nightly/resume",
+        "POST ~/sources/nightly/replay", "POST ~/sources/nightly/discard",
+        *(f"POST ~/triggers/$new_trigger/{verb}" for verb in ("pause", "resume", "replay", "discard")),
+        ("PUT ~/subscriptions/$new_name", {"topics": ["data"]}), "DELETE ~/subscriptions/$new_subscription",
         ("PUT ~/projects/lab/members/user/$new_member", {"role": "submitter"}),
         "DELETE ~/projects/lab/members/user/$new_member", "GET /workflows/nightly/backfill"),
     *expect("maintainer project", "401 401 404 404 404 403 403 403 403 202 202",
-        ("POST ~/schedules/$new_schedule/backfills", {"from": "2020-01-01", "to": "2021-01-01"})),
+        ("POST ~/deployments/$new_schedule/backfills", {"from": "2020-01-01", "to": "2021-01-01"})),
+
+    *expect("maintainer sections", "401 401 403 404 404 403 403 403 403 200 200",
+        ("POST ~/apply", {"file": {"sources": {"$new_name": SOURCE}}}),
+        ("POST ~/apply", {"file": {"subscriptions": {"$new_name": {}}}, "dry_run": True})),
+    *expect("maintainer sections", "401 401 403 403 403 403 403 403 403 403 200",
+        *(("POST ~/apply", {"file": file, "dry_run": True}) for file in (
+            TARGETS, {"applications": {}}, {"allow_any_options": True}, {"limits": {}}, {"policy": POLICY},
+            {"settings": {}}))),
+    *expect("maintainer sections", "401 401 403 404 404 403 403 403 403 403 200",
+        ("POST ~/apply", {"file": {"sources": {}, "limits": {"$new_name": 1}}})),
+    *expect("maintainer sections", "401 401 403 200 200 403 200 403 403 200 200", ("POST ~/apply", {"file": {}})),
 
     *expect("viewer shared", "401 401 403 200 200 200 200 200 200 200 200",
         "GET ~/alerts", "GET ~/workers?tasks=true", "GET ~/workers/$worker", "GET ~/members", "GET ~/queues",
         "GET ~/host-failures?rates=true", "GET ~/limits", "GET ~/limits/shared", "GET ~/targets", "GET ~/suspensions",
+        "GET ~/targets/cluster", "GET ~/applications", "GET ~/applications/$new_application",
         "GET /alerts", "GET /workers", "GET /workers?view=failures", "GET /workers/$worker", "GET /workers/dedicated",
         "GET /queues", "GET /queues/job", "GET /limits/shared"),
 
     *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 200",
-        "GET /metrics", "GET ~/scaling-groups", "GET ~/scheduling-policy", "GET ~/circuits", "GET ~/config",
-        ("PUT ~/config/backlog", {"value": "100000"}), "DELETE ~/config/backlog",
-        ("PUT ~/targets", {"file": TARGETS, "after": "$new_targets_version"}),
-        ("PUT ~/scheduling-policy", {"file": POLICY, "after": "$new_policy_version"}),
+        "GET /metrics", "GET ~/scaling-groups", "GET ~/policy", "DELETE ~/policy", ("PUT ~/policy", POLICY),
+        "GET ~/circuits", "GET ~/circuits/external:lims", "GET ~/settings", "GET ~/settings/$new_setting",
+        ("PUT ~/settings/backlog", {"value": "100000"}), "DELETE ~/settings/$new_setting",
+        "PUT ~/targets/$new_name", "DELETE ~/targets/$new_target",
+        ("PUT ~/applications/$new_name", APPLICATION), "DELETE ~/applications/$new_application",
         ("PUT ~/limits/$new_name", {"maximum": 1}), "DELETE ~/limits/$new_limit",
-        "PUT ~/suspensions/workflow/$new_name", "DELETE ~/suspensions/workflow/$new_pause",
-        "POST ~/circuits/target:cluster/open", "POST ~/circuits/target:cluster/close",
+        *(f"POST ~/{path}/{verb}" for path in PAUSED_BY_ADMINS for verb in ("pause", "resume")),
         "GET ~/dead-letters", "GET ~/dead-letters/reasons", "GET ~/dead-letters/$dead_letter",
         "POST ~/dead-letters/$new_dead_letter/replay", "DELETE ~/dead-letters/$new_dead_letter",
         "GET ~/users", ("PATCH ~/users/$new_member", {"is_disabled": True}),
@@ -222,8 +242,7 @@ class PreparedRequest(NamedTuple):
 async def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[TwoProjects]:
     with ExitStack() as stack:
         patch, url = stack.enter_context(pytest.MonkeyPatch.context()), ""
-        for module in ("admin_files", "circuits", "subscriptions", "suspensions"):
-            patch.setattr(f"warrener_services.gateway.routes.{module}.PROPAGATION_DELAY_S", 0)
+        patch.setattr("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0)
         if request.param == "postgresql":
             server = request.getfixturevalue("postgresql")
             stack.callback(server.drop_database, url := server.create_database())
@@ -361,6 +380,7 @@ async def test_lowering_any_role_changes_a_status(site: TwoProjects) -> None:
                 request = request._replace(path=f"{request.path}{'&' if '?' in request.path else '?'}project={PROJECT}")
             if (await send(site, request, site.tokens[caller]))[0] in (403, 404, case.statuses[caller]):
                 unnoticed.append(route)
+    await site.call("admin", "PUT /policy", POLICY)  # One of the requests has deleted it.
     assert not unnoticed
 
 
@@ -382,7 +402,7 @@ async def test_foreign_project_looks_like_a_missing_project(site: TwoProjects) -
 
 async def test_prefixes_and_suggestions_ignore_other_projects(site: TwoProjects) -> None:
     paths = [f"/runs/{run[0]}" for run in site.run_ids[OTHER_PROJECT]]
-    for path in (*paths, "/workflows/xyzz-failing", "/schedules/xyzz-nightly", "/limits/table:xyzz"):
+    for path in (*paths, "/workflows/xyzz-failing", "/deployments/xyzz-nightly", "/limits/table:xyzz"):
         response = await site.send("viewer", f"GET {path}")
         assert not find_leaks(site, "viewer", PreparedRequest("GET", path, None), response.text)
 

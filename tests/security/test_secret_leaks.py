@@ -11,7 +11,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.fs.code_package import build_package, list_package_files
 from warrener_plugins.provenance.collector import SecretNameRedactor
-from warrener_services.gateway.routes.dead_letters import build_dead_letter_detail
+from warrener_services.gateway.kinds.dead_letters import build_dead_letter_detail
 
 
 @pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/dispatch.key", "private/token"])

@@ -28,6 +28,6 @@ def test_every_sensor_is_eventually_probed_while_circuit_is_open() -> None:
 
 
 def test_manually_opened_circuit_blocks_all_sensors() -> None:
-    (events_harness := EventsHarness()).client.open_circuit("host:podaac")
+    (events_harness := EventsHarness()).client.pause("circuit/host:podaac")
     start_sensors(events_harness, "sound")
     assert not events_harness.answer_sensor_checks("present")

@@ -369,7 +369,7 @@ async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Co
     assert (await bob.deploy(edited, by="ada")).owner == "bob"
     assert {version.by for version in (await bob.get_schedule("plots")).versions} == {"ada", "bob"}
 
-    await root.apply_targets({"targets": {"hpc": {"account": "per owner", "accounts": {"ada": "ada42"}}}}, after=0)
+    await root.apply({"targets": {"hpc": {"account": "per owner", "accounts": {"ada": "ada42"}}}})
     for attempt in (
         partial(bob.change, params={"day": "x"}),
         partial(bob.change, task="plot", fields={"argv": ["id"]}),

@@ -36,7 +36,7 @@ async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_acc
     write_secret(tmp_path / "webhooks/s", SECRET)
     settings = make_settings(tmp_path, secrets=tmp_path)
     async with run_gateway(settings) as client, make_http_client(settings) as sender:
-        await client.apply_sources({"sources": {"s": {"secret": "secret://s", "rate": 1, "map": {"signal": "x"}}}})
+        await client.apply({"sources": {"s": {"secret": "secret://s", "rate": 1, "map": {"signal": "x"}}}})
         now, timed = datetime.now(UTC), StandardWebhookSigner(KEY)
         for event, headers, status in [
             *[(1, timed.build_headers(b"1", now), 202)] * 5,

@@ -30,7 +30,6 @@ from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
-from warrener_services.gateway.routes import circuits, subscriptions
 from warrener_services.scheduler.events.processor import EventProcessor
 
 
@@ -70,7 +69,7 @@ class _InProcessConnection(BlockingGatewayConnection):
 
         _CurrentGateway.gateway = self._harness.gateway
         _CurrentGateway.gateway.broker = AsyncMock()
-        with patch.object(circuits, "PROPAGATION_DELAY_S", 0), patch.object(subscriptions, "PROPAGATION_DELAY_S", 0):
+        with patch("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0):
             response = asyncio.run(send())
         if response.is_error:
             raise InvalidRequestError(f"{response.status_code} {response.json()['problems']}")

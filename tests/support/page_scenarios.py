@@ -69,7 +69,7 @@ async def create_dead_letters(server: UiServer, count: int) -> list[int]:
     async with open_broker(server.settings.broker, name="test") as broker:
         for number in range(count):
             await broker.publish(Message(REPORTS_EXCHANGE, "submissions", "submit/1", MARKUP.encode(), f"m{number}"))
-    letters = await wait_until(server.client.list_dead_letters, lambda letters: len(letters) == count)
+    letters = await wait_until(lambda: server.client.get("dead-letters"), lambda letters: len(letters) == count)
     return [letter.id for letter in letters]
 
 

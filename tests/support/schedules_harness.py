@@ -9,12 +9,15 @@ from types import SimpleNamespace
 from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, run_sync
-from warrener.api.schedules import BackfillRequest, BackfillView, DeployRequest, DeployResponse, PauseScheduleRequest
+from warrener.api.admin import PauseRequest
+from warrener.api.schedules import BackfillRequest, BackfillView, DeployRequest, DeployResponse
 from warrener.core.ids import RunId
 from warrener.core.timezones import MAX_DATETIME
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes import schedules as routes
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.kinds.runs import pause_schedule, resume_schedule
+from warrener_services.gateway.routes import deployments as routes
 
 SCHEDULE_NAME = "default/w"
 
@@ -48,10 +51,18 @@ class SchedulesHarness(SchedulerHarness):
         return asyncio.run(routes.deploy(request, "default", self.gateway))
 
     def pause(self) -> None:
-        run_sync(routes.pause_schedule(SCHEDULE_NAME, PauseScheduleRequest(), self.gateway))
+        run_sync(
+            pause_schedule(
+                KindRequest(self.gateway, SCHEDULE_NAME.partition("/")[2], project="default"), PauseRequest()
+            )
+        )
 
     def resume(self) -> None:
-        run_sync(routes.resume_schedule(SCHEDULE_NAME, self.gateway))
+        run_sync(
+            resume_schedule(
+                KindRequest(self.gateway, SCHEDULE_NAME.partition("/")[2], project="default"), PauseRequest()
+            )
+        )
 
     def backfill(self, begins: str, ends: str, **more: Any) -> BackfillView:
         request = BackfillRequest(**{"from": begins, "to": ends, **more})

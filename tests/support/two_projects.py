@@ -107,13 +107,13 @@ class TwoProjects:
         return await self.submit({"workflow": "driven", "tasks": {"driver": {"driver": {}}}}, "deferred")
 
     async def new_schedule(self) -> str:
-        await self.call("maintainer", "POST /schedules", {"workflow": build_scheduled(name := await self.new_name())})
+        await self.call("maintainer", "POST /deployments", {"workflow": build_scheduled(name := await self.new_name())})
         return name
 
     async def new_backfill(self) -> str:
         body = {"from": "2000-01-01", "to": "2021-01-01", "parallel": 1}
         return str(
-            (await self.call("maintainer", f"POST /schedules/{await self.new_schedule()}/backfills", body))["id"]
+            (await self.call("maintainer", f"POST /deployments/{await self.new_schedule()}/backfills", body))["id"]
         )
 
     async def new_dataset(self) -> str:
@@ -122,20 +122,24 @@ class TwoProjects:
         )
         return name
 
+    async def new_trigger(self) -> str:
+        workflow = GATE | {"workflow": (name := await self.new_name()), "on": {"datasets": ["never"]}}
+        await self.call("maintainer", "POST /deployments", {"workflow": workflow})
+        return name
+
+    async def new_host(self) -> str:
+        return str((await self.call("admin", f"GET /workers/{self.names['worker']}"))["host"])
+
     async def new_source(self) -> str:
-        await self.call("maintainer", "POST /sources", {"file": {"sources": {(name := await self.new_name()): SOURCE}}})
+        await self.call("maintainer", "POST /apply", {"file": {"sources": {(name := await self.new_name()): SOURCE}}})
         return name
 
     async def new_subscription(self) -> str:
-        await self.call("maintainer", f"POST /subscriptions/{(name := await self.new_name())}", {"topics": ["data"]})
+        await self.call("maintainer", f"PUT /subscriptions/{(name := await self.new_name())}", {"topics": ["data"]})
         return name
 
     async def new_limit(self) -> str:
         await self.call("admin", f"PUT /limits/{(name := await self.new_name())}", {"maximum": 5})
-        return name
-
-    async def new_pause(self) -> str:
-        await self.call("admin", f"PUT /suspensions/workflow/{(name := await self.new_name())}", {})
         return name
 
     async def new_member(self) -> str:
@@ -154,11 +158,17 @@ class TwoProjects:
         await self.call("admin", "POST /pools", {"name": (name := await self.new_name()), "projects": ["idle"]})
         return name
 
-    async def new_targets_version(self) -> int:
-        return int((await self.call("admin", "GET /targets"))["version"])
+    async def new_target(self) -> str:
+        await self.call("admin", f"PUT /targets/{(name := await self.new_name())}", {})
+        return name
 
-    async def new_policy_version(self) -> int:
-        return int((await self.call("admin", "GET /scheduling-policy"))["version"])
+    async def new_application(self) -> str:
+        await self.call("admin", f"PUT /applications/{(name := await self.new_name())}", APPLICATION)
+        return name
+
+    async def new_setting(self) -> str:
+        await self.call("admin", "PUT /settings/backlog", {"value": "100000"})
+        return "backlog"
 
     async def new_alert(self, text: str = MARKER, project: str = PROJECT) -> int:
         alert = Alert(AlertKind.DATA_STALE, f"{project}/{await self.new_name()}", text, project=project)
@@ -175,6 +185,7 @@ class TwoProjects:
         return await self.store.transact(write)
 
 
+APPLICATION = {"local": {"argv": ["true"]}}
 TARGETS = {
     "targets": {
         "cluster": {
@@ -196,8 +207,8 @@ async def start_two_projects(state: Path, **settings: Any) -> AsyncIterator[TwoP
     ):
         site = TwoProjects(server, store, http)
         await _add_callers(site)
-        await site.call("admin", "PUT /targets", {"file": TARGETS, "after": 0})
-        await site.call("admin", "PUT /scheduling-policy", {"file": POLICY, "after": 0})
+        await site.call("admin", "POST /apply", {"file": TARGETS})
+        await site.call("admin", "PUT /policy", POLICY)
         for limit in ("shared", "table:*"):
             await site.call("admin", f"PUT /limits/{limit}", {"maximum": 100})
         try:
@@ -247,12 +258,12 @@ async def _fill_project(site: TwoProjects, project: str, marker: str, user: str)
         await submit("nightly", {marker: {**sleep, "resources": {"gpus": 64}}}, "ready"),
     ]
     for name in ("nightly", f"{marker}-nightly"):
-        await site.call("admin", "POST /schedules", {"workflow": build_scheduled(name, marker)}, project)
-        await site.call("admin", "POST /sources", {"file": {"sources": {name: SOURCE}}}, project)
-        await site.call("admin", f"POST /subscriptions/{name}", {"topics": ["data"]}, project)
+        await site.call("admin", "POST /deployments", {"workflow": build_scheduled(name, marker)}, project)
+        await site.call("admin", "POST /apply", {"file": {"sources": {name: SOURCE}}}, project)
+        await site.call("admin", f"PUT /subscriptions/{name}", {"topics": ["data"]}, project)
         await site.call(user, f"POST /sources/{name}/events", {"text": marker}, project)
         await site.call(user, "POST /announcements", {"announcements": [{"dataset": name, "uri": marker}]}, project)
-    await site.call("admin", f"PUT /suspensions/workflow/{marker}-failing", {})
+    await site.call("admin", f"POST /workflows/{marker}-failing/pause", {})
     await site.call("admin", "POST /email-addresses", {"owner": user, "address": f"{marker}@example.org"})
     site.names["alert"] = await site.new_alert(marker, project)
 
@@ -280,7 +291,7 @@ async def _add_shared_objects(site: TwoProjects) -> None:
         tx._connection.execute(insert(run_outcomes), {**outcome, "time": now, "finished_at": now})
 
     await site.store.transact(write)
-    await site.call("admin", "POST /circuits/external:lims/open", {"reason": ADMIN_MARKER})
+    await site.call("admin", "POST /circuits/external:lims/pause", {"reason": ADMIN_MARKER})
     succeeded, failed, _, waiting = site.run_ids[PROJECT]
     verbose = {"workflow": "verbose", "tasks": {"work": {"argv": ["seq", "300000"]}}}
     site.names |= {

@@ -66,10 +66,12 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         (tmp_path / "targets.yaml").write_text(text)
         assert load_config_file(tmp_path / "targets.yaml", parse_targets_config)
         return
-    if text.startswith("classes:"):
+    if text.startswith("policy:"):
         (tmp_path / "scheduling.yaml").write_text(text)
-        assert load_config_file(tmp_path / "scheduling.yaml", parse_scheduling_policy)
+        assert load_config_file(tmp_path / "scheduling.yaml", lambda file, _: parse_scheduling_policy(file["policy"]))
         return
+    if text.startswith("limits:"):
+        return  # `tests/integration/gateway/test_apply.py` applies this example.
     if text.startswith("sources:"):
         (tmp_path / "sources.yaml").write_text(text)
         assert load_config_file(tmp_path / "sources.yaml", parse_sources)
@@ -87,7 +89,7 @@ def test_every_example_file_is_valid(path: Path) -> None:
     if path.name == "autoscaler.yaml":
         assert read_autoscaler_config(path).groups
     elif path.name == "policy.yaml":
-        assert load_config_file(path, parse_scheduling_policy)
+        assert load_config_file(path, lambda file, _: parse_scheduling_policy(file["policy"]))
     else:
         assert load_workflow(path).task_names
 

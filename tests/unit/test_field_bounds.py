@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator, Mapping
-from importlib import import_module
 from pathlib import Path
-from pkgutil import walk_packages
 from re import _parser  # type: ignore[attr-defined]
 from typing import Annotated, Any
 
@@ -71,8 +69,8 @@ def parameters() -> list[tuple[str, CoreSchema]]:
     """Return the schema nodes of the gateway's path, query and header parameters."""
     return [
         part
-        for module in walk_packages(routes.__path__, f"{routes.__name__}.")
-        for route in getattr(getattr(import_module(module.name), "router", None), "routes", ())
+        for router in routes.load_routers(tuple(routes.ROUTE_MODULES))
+        for route in router.routes
         for given in get_flat_params(route.dependant)
         for part in walk_schema(
             TypeAdapter(Annotated[given.field_info.annotation, given.field_info]).core_schema,
@@ -118,7 +116,7 @@ def test_every_message_and_api_field_is_bounded() -> None:
 
 def test_every_request_parameter_is_bounded() -> None:
     found = parameters()
-    assert {"get_log_page(name)", "get_log_page(start)", "list_alerts(before)", "suspend(name)"} <= {
+    assert {"get_log_page(name)", "get_log_page(start)", "list_alerts(before)", "pause_worker(name)"} <= {
         place for place, _ in found
     }
     in_heads = {"str", "list"}  # These are bounded by the 64 KiB limit on the request line and headers.

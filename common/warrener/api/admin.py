@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from typing import Annotated, Literal
 
-from pydantic import Field
+from pydantic import Field, field_validator
 
 from warrener.api.base import AttributedRequest, ReasonText, RequestModel, ResponseDict, ResponseList, ResponseModel
 from warrener.core.field_types import CpuLoad, Int64, LongString, UtcDatetime
@@ -114,10 +115,15 @@ class ConfigValueView(ResponseModel):
     at: UtcDatetime
 
 
-class SetConfigRequest(RequestModel):
-    """A request to change an installation-wide setting."""
+class SettingDefinition(RequestModel):
+    """The value that overrides a setting in all services."""
 
     value: str = Field(max_length=200)
+
+    @field_validator("value", mode="before")
+    @classmethod
+    def _format_number_or_flag(cls, value: object) -> object:
+        return json.dumps(value) if isinstance(value, int | float) else value
 
 
 class ConfigFileVersionView(ResponseModel):
@@ -152,13 +158,48 @@ class TargetsFileView(ConfigFileVersionView):
     )
 
 
-class ApplyConfigFileRequest(AttributedRequest):
-    """A request to apply a new version of the targets file or the scheduling file."""
+class TargetDetailView(ResponseModel):
+    """A target as it was applied, with the applications that are installed on it."""
 
-    file: dict[str, Json] = Field(
-        description="The content of the file. An empty object has the same effect as having no file."
-    )
-    after: int = Field(ge=0, le=2**31 - 2, description="The current version, which this file replaces.")
+    name: LongString
+    definition: ResponseDict[Json]
+    applications: ResponseDict[Json]
+
+
+class ApplicationView(ResponseModel):
+    """An application, with its definition for each target."""
+
+    name: LongString
+    targets: ResponseDict[Json]
+
+
+class ApplyRequest(AttributedRequest):
+    """A request to create or replace the objects that a file defines."""
+
+    file: dict[str, Json] = Field(description="One section for each kind, such as `limits`, with definitions by name.")
+    dry_run: bool = Field(default=False, description="Whether to only report what would change.")
+
+
+class ObjectChange(ResponseModel):
+    """What a request has done to one object."""
+
+    object: LongString = Field(description="The object, as `KIND/NAME`.")
+    outcome: Literal["created", "changed", "unchanged", "deleted"]
+    differences: ResponseList[LongString] = Field(default=[], description="One line for each value that differs.")
+    warnings: ResponseList[LongString] = Field(default=[])
+
+
+class ApplyResponse(ResponseModel):
+    """The outcome for each object that a request has defined."""
+
+    changes: ResponseList[ObjectChange]
+    dry_run: bool = False
+
+
+class PauseRequest(AttributedRequest):
+    """A request to pause or resume an object."""
+
+    reason: ReasonText = ""
 
 
 class GossipMemberView(ResponseModel):
@@ -175,14 +216,13 @@ class GossipMemberView(ResponseModel):
     """Whether the member is not a host, but a temporary agent that queries the pool for `warrener admin discover`."""
 
 
-class SuspensionRequest(AttributedRequest):
+class SuspensionRequest(PauseRequest):
     """A request to drain workers or to pause tasks."""
 
     begins_at: UtcDatetime | None = Field(default=None, description="The start time. The default is now.")
     ends_at: UtcDatetime | None = Field(
         default=None, description="The time at which the drain or pause ends automatically."
     )
-    reason: ReasonText = ""
 
 
 class LimitView(ResponseModel):
@@ -220,8 +260,8 @@ class LimitDetailView(LimitView):
     next: ResponseList[LimitTaskView] = Field(default=[])
 
 
-class SetLimitRequest(AttributedRequest):
-    """A request to create or replace a limit."""
+class LimitDefinition(RequestModel):
+    """A limit on concurrency, on the rate of task starts, or on both."""
 
     maximum: int | None = Field(
         None, ge=0, le=1_000_000, strict=True, description="The maximum number of units in use at once."

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from pydantic import Field
 
-from warrener.api.base import ActorName, RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.api.base import MAX_PAGE_SIZE, ActorName, RequestModel, ResponseDict, ResponseList, ResponseModel
 from warrener.api.tasks import ReferenceView
-from warrener.core.field_types import Int64, LongString, UtcDatetime
+from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.messages.base import NameText
 from warrener.scheduling.alerts import Severity
+
+
+class DeadLetterQuery(RequestModel):
+    """Selects the newest dead letters, optionally only those with a `reason`, or with an ID lower than `before`."""
+
+    limit: int = Field(default=100, ge=1, le=MAX_PAGE_SIZE)
+    reason: Annotated[LongString, SanitizeForStorage] | None = None
+    before: int | None = Field(default=None, ge=1, le=2**62)
 
 
 class DeadLetterView(ResponseModel):

@@ -75,3 +75,9 @@ class AttributedRequest(RequestModel):
     """The base of requests that are recorded with the name of the user who made them."""
 
     by: Annotated[ActorName, SanitizeForStorage] = Field(default="somebody", min_length=1, max_length=100)
+
+
+class NamePageQuery(RequestModel):
+    """Selects a page of a list that is sorted by name. `after` is the last name of the previous page."""
+
+    after: Annotated[str, Field(max_length=200), SanitizeForStorage] = ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Field, field_validator, model_validator
 
 from warrener.api.base import (
     MAX_PAGE_SIZE,
@@ -29,6 +29,8 @@ from warrener.core.field_types import (
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
+from warrener.core.yaml_shorthands import ensure_list
+from warrener.db.rows.events import EventDeliveryOutcome
 from warrener.messages.base import KeyText, NameText, NoteText
 from warrener.scheduling.dataset_partitions import (
     CheckResult,
@@ -39,8 +41,6 @@ from warrener.scheduling.dataset_partitions import (
 
 PathText = Annotated[str, Field(max_length=2_000), AfterValidator(validate_partition_path)]
 TopicText = Annotated[ShortString, AfterValidator(validate_topic_name)]
-ConsumerType = Literal["trigger", "source"]
-ConsumerAction = Literal["pause", "resume", "replay", "discard"]
 LineageDirection = Literal["upstream", "downstream"]
 _Checks = Annotated[dict[TopicText, CheckResult], Field(max_length=50)]
 
@@ -189,20 +189,6 @@ class TaskCallbackResponse(ResponseModel):
     result: Literal["accepted", "duplicate", "late"]
 
 
-class ApplyEventSourcesRequest(AttributedRequest):
-    """A request to apply a file of event sources. Sources that the file does not mention are left unchanged."""
-
-    file: dict[str, Json]
-    dry_run: bool = False
-
-
-class ApplyEventSourcesResponse(ResponseModel):
-    """The changes and warnings that result from applying a file of event sources."""
-
-    changes: ResponseList[LongString]
-    warnings: ResponseList[MessageText]
-
-
 class EventConsumerView(ResponseModel):
     """The status of an event consumer, which is a trigger or an event source.
 
@@ -232,8 +218,16 @@ class EventDeliveryView(ResponseModel):
     )
 
 
+class EventHistoryQuery(RequestModel):
+    """Selects the latest events of a trigger or source, optionally those with an `outcome` or `before` an offset."""
+
+    outcome: EventDeliveryOutcome | None = None
+    before: SequenceNumber | None = None
+    limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)
+
+
 class EventConsumerActionRequest(AttributedRequest):
-    """A request to pause or resume a trigger or an event source, or to replay or discard its dead letters.
+    """A request to replay or discard the dead letters of a trigger or an event source.
 
     `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
     """
@@ -293,12 +287,6 @@ class InvalidateCacheRequest(RequestModel):
         return self
 
 
-class CircuitBreakerActionRequest(AttributedRequest):
-    """An operator's request to open or close a circuit breaker."""
-
-    reason: NoteText = ""
-
-
 class CircuitBreakerView(ResponseModel):
     """A circuit breaker that has recorded failures. If it is open, `opened_at` is the time at which it opened."""
 
@@ -326,6 +314,10 @@ class SubscriptionRequest(RequestModel):
     webhook: Annotated[str, Field(max_length=2_000), SanitizeForStorage] | None = None
     secret: SecretReference | None = None
     amqp: bool = False
+
+    _accept_single_value = field_validator("topics", "workflows", "owners", "states", "datasets", mode="before")(
+        ensure_list
+    )
 
     @model_validator(mode="after")
     def _validate_push_target(self) -> Self:

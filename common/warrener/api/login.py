@@ -1,4 +1,4 @@
-"""REST models for logging in to the web UI, and for `warrener login`."""
+"""REST models for logging in to the web UI, and for `warrener auth login`."""
 
 from __future__ import annotations
 

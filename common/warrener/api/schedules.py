@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from warrener.api.base import MAX_PAGE_SIZE, AttributedRequest, ReasonText, ResponseList, ResponseModel
+from warrener.api.base import MAX_PAGE_SIZE, AttributedRequest, ResponseList, ResponseModel
 from warrener.core.field_types import (
     MAX_INT32,
     Int64,
@@ -34,12 +34,6 @@ class DeployRequest(AttributedRequest):
         description="The expected current version. The request fails if the version differs.",
     )
     dry_run: bool = Field(default=False, description="Only report what would change.")
-
-
-class PauseScheduleRequest(AttributedRequest):
-    """A request to pause a schedule."""
-
-    reason: ReasonText = ""
 
 
 class TriggerRunRequest(AttributedRequest):

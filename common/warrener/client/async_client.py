@@ -19,6 +19,7 @@ from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
+from warrener.client.endpoints.objects import ObjectApi
 from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class AsyncClient(
-    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi
+    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi, ObjectApi
 ):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
@@ -63,7 +64,7 @@ class AsyncClient(
                 current directory. That server is started on demand, and keeps running until the runs that this client
                 submits have finished.
             token: An API token, or the gateway's own token. The default is the setting `token`, or else the token
-                that `warrener login` has stored.
+                that `warrener auth login` has stored.
             project: The project of the requests that name none. The default is the setting `project`.
             profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,

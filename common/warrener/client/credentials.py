@@ -1,4 +1,4 @@
-"""The tokens that `warrener login` has stored, in one private file for each gateway.
+"""The tokens that `warrener auth login` has stored, in one private file for each gateway.
 
 A token is found by the gateway's full address, so it is never sent to a server for which it was not stored.
 """
@@ -47,7 +47,7 @@ def load_credential(gateway_url: str) -> StoredCredential | None:
     try:
         return StoredCredential(**json.loads(content))
     except (TypeError, ValueError):
-        raise InvalidSettingsError(f"{path} is damaged; delete it, and run `warrener login`") from None
+        raise InvalidSettingsError(f"{path} is damaged; delete it, and run `warrener auth login`") from None
 
 
 def save_credential(gateway_url: str, credential: StoredCredential | None) -> None:

@@ -210,7 +210,7 @@ def _choose_shared_target(configuration: Configuration, target: str | None, batc
     if batch_options or ":" in (target or ""):
         raise InvalidSettingsError(
             "this command uses a shared server, which accepts neither a target's address nor --batch-options. Give "
-            "--target a name from `warrener admin targets`, or remove the setting `gateway` to use your own cluster"
+            "--target a name from `warrener admin get targets`, or remove the setting `gateway` to use your own cluster"
         )
     return target or None
 

@@ -92,7 +92,7 @@ def resolve_gateway_address(
 
     Args:
         gateway: The address. If it is given, `warrener.toml` is not read, so a token in it stays with its own gateway.
-        token: The token, or `None` to use the configured one, or else the one that `warrener login` has stored.
+        token: The token, or `None` to use the configured one, or else the one that `warrener auth login` has stored.
         profile: The profile of `warrener.toml` to use.
         directory: The directory of the workflow file, from which the search for the project starts.
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote, urlencode
 
+from warrener.api.kinds import KINDS
 from warrener.api.links import API_PREFIX, is_path_segment
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import ITEM_NAME_PATTERN
@@ -39,9 +40,9 @@ DEFAULT_IN_FLIGHT = 1_000
 
 
 _HANDLED_BY_GATEWAY = re.compile(
-    r"/runs/(completions|results)|/dry-runs|/login-codes|/schedules(?!.*/(trigger|backfills)$).*|/sources"
-    r"|/(cache|circuits|code-packages|config|limits|scheduling-policy|subscriptions|suspensions|targets).*"
-    r"|/(projects|tokens|users).*"
+    r"/runs/(completions|results)|/dry-runs|/login-codes|/deployments(?!.*/(trigger|backfills)$).*|/apply"
+    r"|/(cache|code-packages|projects|tokens|users).*"
+    + "".join(f"|/(?:{kind.path_pattern})" for kind in KINDS.values() if not kind.needs_scheduler)
 )
 """The paths of requests that only read or store something, although their method is not GET."""
 

@@ -31,6 +31,7 @@ from warrener.client.connection import BlockingGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
+from warrener.client.endpoints.objects import ObjectApi
 from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
@@ -93,7 +94,7 @@ class Run(BlockingWrapper[AsyncRun]):
 
 
 class _CombinedClientApi(
-    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi
+    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi, ObjectApi
 ):
     """The coroutines that `Client` wraps."""
 
@@ -122,7 +123,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
                 current directory. That server is started on demand, and keeps running until the runs that this client
                 submits have finished.
             token: An API token, or the gateway's own token. The default is the setting `token`, or else the token
-                that `warrener login` has stored.
+                that `warrener auth login` has stored.
             project: The project of the requests that name none. The default is the setting `project`.
             profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
@@ -204,8 +205,6 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     add = blocking(_CombinedClientApi.add)
     skip = blocking(_CombinedClientApi.skip)
     approve = blocking(_CombinedClientApi.approve)
-    pause = blocking(_CombinedClientApi.pause)
-    resume = blocking(_CombinedClientApi.resume)
     drive = blocking(_CombinedClientApi.drive)
     throttle = blocking(_CombinedClientApi.throttle)
     list_run_completions = blocking(_CombinedClientApi.list_run_completions)
@@ -227,46 +226,35 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     get_log_text = blocking(_CombinedClientApi.get_log_text)
     get_full_log_page = blocking(_CombinedClientApi.get_full_log_page)
 
+    # Objects that are addressed as KIND/NAME
+    get = blocking(_CombinedClientApi.get)
+    apply = blocking(_CombinedClientApi.apply)
+    delete = blocking(_CombinedClientApi.delete)
+    pause = blocking(_CombinedClientApi.pause)
+    resume = blocking(_CombinedClientApi.resume)
+    list_history = blocking(_CombinedClientApi.list_history)
+    replay = blocking(_CombinedClientApi.replay)
+    discard = blocking(_CombinedClientApi.discard)
+
     # Administration
     get_health = blocking(_CombinedClientApi.get_health)
     get_login_options = blocking(AdminApi.get_login_options)
     create_login_token = blocking(AdminApi.create_login_token)
     create_login_url = blocking(AdminApi.create_login_url)
-    list_config = blocking(_CombinedClientApi.list_config)
-    set_config = blocking(_CombinedClientApi.set_config)
-    unset_config = blocking(_CombinedClientApi.unset_config)
-    get_targets = blocking(_CombinedClientApi.get_targets)
-    apply_targets = blocking(_CombinedClientApi.apply_targets)
-    pause_target = blocking(_CombinedClientApi.pause_target)
-    resume_target = blocking(_CombinedClientApi.resume_target)
     get_overview = blocking(_CombinedClientApi.get_overview)
     list_queues = blocking(_CombinedClientApi.list_queues)
     list_host_failures = blocking(_CombinedClientApi.list_host_failures)
     list_members = blocking(_CombinedClientApi.list_members)
     list_workers = blocking(_CombinedClientApi.list_workers)
     get_worker = blocking(_CombinedClientApi.get_worker)
-    drain = blocking(_CombinedClientApi.drain)
-    resume_worker = blocking(_CombinedClientApi.resume_worker)
-    list_limits = blocking(_CombinedClientApi.list_limits)
-    get_limit = blocking(_CombinedClientApi.get_limit)
-    set_limit = blocking(_CombinedClientApi.set_limit)
-    remove_limit = blocking(_CombinedClientApi.remove_limit)
-    get_scheduling_policy = blocking(_CombinedClientApi.get_scheduling_policy)
-    apply_scheduling_policy = blocking(_CombinedClientApi.apply_scheduling_policy)
-    pause_all = blocking(_CombinedClientApi.pause_all)
-    resume_all = blocking(_CombinedClientApi.resume_all)
     list_pools = blocking(_CombinedClientApi.list_pools)
     add_pool = blocking(_CombinedClientApi.add_pool)
     update_pool = blocking(_CombinedClientApi.update_pool)
     rotate_pool = blocking(_CombinedClientApi.rotate_pool)
     revoke_pool = blocking(_CombinedClientApi.revoke_pool)
     list_scaling_groups = blocking(_CombinedClientApi.list_scaling_groups)
-    list_dead_letters = blocking(_CombinedClientApi.list_dead_letters)
     list_audit_events = blocking(_CombinedClientApi.list_audit_events)
     list_dead_letter_reasons = blocking(_CombinedClientApi.list_dead_letter_reasons)
-    get_dead_letter = blocking(_CombinedClientApi.get_dead_letter)
-    replay_dead_letter = blocking(_CombinedClientApi.replay_dead_letter)
-    delete_dead_letter = blocking(_CombinedClientApi.delete_dead_letter)
     list_alerts = blocking(_CombinedClientApi.list_alerts)
     get_alert = blocking(_CombinedClientApi.get_alert)
     ack_alert = blocking(_CombinedClientApi.ack_alert)
@@ -287,23 +275,9 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     signal = blocking(_CombinedClientApi.signal)
     ingest = blocking(_CombinedClientApi.ingest)
     complete = blocking(_CombinedClientApi.complete)
-    apply_sources = blocking(_CombinedClientApi.apply_sources)
-    remove_source = blocking(_CombinedClientApi.remove_source)
-    list_consumers = blocking(_CombinedClientApi.list_consumers)
-    list_deliveries = blocking(_CombinedClientApi.list_deliveries)
-    pause_consumer = blocking(_CombinedClientApi.pause_consumer)
-    resume_consumer = blocking(_CombinedClientApi.resume_consumer)
-    replay_deliveries = blocking(_CombinedClientApi.replay_deliveries)
-    discard_deliveries = blocking(_CombinedClientApi.discard_deliveries)
     get_cache_stats = blocking(_CombinedClientApi.get_cache_stats)
     list_cache_entries = blocking(_CombinedClientApi.list_cache_entries)
     invalidate_cache = blocking(_CombinedClientApi.invalidate_cache)
-    list_circuits = blocking(_CombinedClientApi.list_circuits)
-    open_circuit = blocking(_CombinedClientApi.open_circuit)
-    close_circuit = blocking(_CombinedClientApi.close_circuit)
-    subscribe = blocking(_CombinedClientApi.subscribe)
-    unsubscribe = blocking(_CombinedClientApi.unsubscribe)
-    list_subscriptions = blocking(_CombinedClientApi.list_subscriptions)
     poll_events = blocking(_CombinedClientApi.poll_events)
 
     # Deployed workflows, schedules and backfills
@@ -314,16 +288,10 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     undeploy = blocking(_CombinedClientApi.undeploy)
     list_schedules = blocking(_CombinedClientApi.list_schedules)
     get_schedule = blocking(_CombinedClientApi.get_schedule)
-    pause_schedule = blocking(_CombinedClientApi.pause_schedule)
-    resume_schedule = blocking(_CombinedClientApi.resume_schedule)
-    pause_schedules = blocking(_CombinedClientApi.pause_schedules)
-    resume_schedules = blocking(_CombinedClientApi.resume_schedules)
     trigger = blocking(_CombinedClientApi.trigger)
     list_occurrences = blocking(_CombinedClientApi.list_occurrences)
     create_backfill = blocking(_CombinedClientApi.create_backfill)
     get_backfill = blocking(_CombinedClientApi.get_backfill)
-    pause_backfill = blocking(_CombinedClientApi.pause_backfill)
-    resume_backfill = blocking(_CombinedClientApi.resume_backfill)
     cancel_backfill = blocking(_CombinedClientApi.cancel_backfill)
 
     # Code packages

@@ -546,7 +546,7 @@ class GatewaySettings(CommonSettings):
     oidc_groups_claim: str = "groups"
     """The claim that lists a user's groups. Dots select a nested claim, as in `realm_access.roles`."""
     oidc_login_lifetime: PositiveDuration = timedelta(hours=24)
-    """How long a user's groups, and the token from `warrener login`, are valid after a login at the provider.
+    """How long a user's groups, and the token from `warrener auth login`, are valid after a login at the provider.
 
     With a longer time, users log in less often, but somebody who was removed from a group keeps its roles longer.
     """

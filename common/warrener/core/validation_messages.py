@@ -251,7 +251,7 @@ _FOREIGN_FIELD_HINTS = {
     "start_date": "write from: DATE in the schedule",
     "catchup": "write misfire: all and catch_up: 3d in the schedule; "
     "use `warrener workflows backfills create` for past dates",
-    "sources": "validate a sources file with `warrener events sources apply FILE --dry-run`",
+    "sources": "validate a sources file with `warrener admin apply FILE --dry-run`",
     "hold": "to wait for manual approval, write approve: true in the task",
     "switch": "write a separate task with switch: {cases: {EXPRESSION: NAME}}",
     "limits": "write limits: [NAME] in the task",

@@ -183,7 +183,6 @@ def publish_event(journal: EventJournal, project: str, name: str, key: str, even
 def build_dead_letter_alert(row: EventConsumerRow, message: str, *, resolved: bool = False) -> Alert:
     """Build the single alert that covers all dead letters of a consumer, or its resolution."""
     name = get_display_name(row.name)
-    command = "events sources" if row.type == "source" else "data triggers"
     return Alert(
         AlertKind.DEAD_LETTER,
         row.name,
@@ -191,5 +190,5 @@ def build_dead_letter_alert(row: EventConsumerRow, message: str, *, resolved: bo
         resolved=resolved,
         owner=row.owner,
         project=row.project,
-        suggested_command=f"warrener {command} history {name} --outcome dead --project {row.project}",
+        suggested_command=f"warrener events history {row.type}/{name} --outcome dead --project {row.project}",
     )

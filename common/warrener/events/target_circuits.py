@@ -58,7 +58,11 @@ def _save_circuit(journal: EventJournal, old: Circuit, new: Circuit) -> Circuit:
         message = f"{new.name} is down. Its tasks are waiting and do not use up retries."
         journal.add_alert(
             Alert(
-                AlertKind.CIRCUIT_OPEN, new.name, message, cause=new.reason, suggested_command="warrener admin circuits"
+                AlertKind.CIRCUIT_OPEN,
+                new.name,
+                message,
+                cause=new.reason,
+                suggested_command="warrener admin get circuits",
             )
         )
     return new

@@ -56,7 +56,7 @@ class Circuit(NamedTuple):
         next_step = (
             f"next try {self.next_try_at:%H:%M:%S} UTC"
             if self.next_try_at
-            else f"until `warrener admin circuits close {self.name}`"
+            else f"until `warrener resume circuit/{self.name}`"
         )
         return f"blocked: {self.name} down since {self.opened_at:%Y-%m-%d %H:%M:%S} UTC ({self.reason}), {next_step}"
 

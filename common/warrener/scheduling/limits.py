@@ -152,7 +152,7 @@ def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> l
     """
     known = ((use, get_limit_maximum(use.name, maximums)) for use in sorted(uses))
     problems = (
-        f"there is no limit {name}; set one: `warrener admin limits set {name} 5`{suggest_name(name, maximums)}"
+        f"there is no limit {name}; set one: `warrener admin set limit/{name} 5`{suggest_name(name, maximums)}"
         if maximum is None
         else f"a task needs {units} units of the limit {name}, whose maximum is {maximum}; request fewer, "
         "or raise the limit"

@@ -15,7 +15,7 @@ from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, WithJsonSchema, model_validator
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import NAME_REGEX, is_valid_name
@@ -118,7 +118,7 @@ class TaskClassSpec(SpecModel):
     retries: RetryPolicy | None = None
     limits: LimitList = ()
     order: QueueOrder = "path"
-    reserve: SlotReservationSpec | None = None
+    reserve: Annotated[SlotReservationSpec, WithJsonSchema({"type": "object", "examples": [{"job": 2}]})] | None = None
     allow: TaskClassAccessSpec | None = None
     max_priority: Priority | None = None
 
@@ -204,7 +204,9 @@ class SchedulingPolicy(SpecModel):
     rules: tuple[TaskClassRuleSpec, ...] = Field(default=(), max_length=200)
     shares: FairShareSpec | None = None
     quotas: Annotated[dict[str, OwnerQuotaSpec], AfterValidator(_validate_keys)] = Field(default={}, max_length=1_000)
-    low_priority_share: Annotated[int, PlainValidator(_parse_low_priority_share)] = 20
+    low_priority_share: Annotated[int, PlainValidator(_parse_low_priority_share, json_schema_input_type=str)] = Field(
+        default=20, json_schema_extra={"default": "5%"}
+    )
     locality_wait: Duration = timedelta(seconds=3)
     """The maximum time that a task waits for a preferred worker while another worker is free."""
     starvation_timeout: Duration = timedelta(minutes=1)

@@ -213,6 +213,10 @@ class InstalledApplicationSpec(SpecModel):
     modules: tuple[Annotated[str, AfterValidator(validate_module_name)], ...] = Field(default=(), max_length=20)
 
 
+ApplicationSpec = Annotated[dict[str, InstalledApplicationSpec], Field(min_length=1)]
+"""How an application is installed on each target, by the target's name."""
+
+
 class TargetsConfig(SpecModel):
     """The targets and applications of an installation.
 
@@ -220,9 +224,7 @@ class TargetsConfig(SpecModel):
     """
 
     targets: dict[str, TargetSpec] = Field(default={}, max_length=1_000)
-    applications: dict[str, Annotated[dict[str, InstalledApplicationSpec], Field(min_length=1)]] = Field(
-        default={}, max_length=1_000
-    )
+    applications: dict[str, ApplicationSpec] = Field(default={}, max_length=1_000)
 
     allow_any_options: bool = Field(default=False, strict=True)
     """Whether jobs may set every batch system option that their target does not list, to any value."""
@@ -605,11 +607,7 @@ def _resolve_target_settings(
     installations = targets_config.applications.get(application or "", {})
     if application is not None and application not in targets_config.applications:
         message = f"there is no application '{format_name(application)}' in this installation"
-        hint = (
-            ""
-            if targets_config.applications
-            else "; an admin can define applications with `warrener admin targets apply`"
-        )
+        hint = "" if targets_config.applications else "; an admin can define applications with `warrener admin apply`"
         problems.append(
             ValidationProblem((*path, "application"), message + hint, application, targets_config.applications)
         )
@@ -661,7 +659,7 @@ def _validate_options(
             offers = f"it offers {', '.join(target.options)}" if target.options else "it offers no options"
             remedy = (
                 f"An admin can add `options: {{{option}: [{format_name(value)}]}}` under `targets: {name}:` in the "
-                "targets file, and apply it with `warrener admin targets apply FILE`"
+                "targets file, and apply it with `warrener admin apply FILE`"
             )
             yield ValidationProblem(
                 option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}. {remedy}"

@@ -19,23 +19,23 @@ from warrener_services.cli.options import ProfileOption, ProjectOption, select_p
 
 _EPILOG = "Start with `warrener workflows init` or `warrener run FILE`. See COMMAND --help."
 
-_COMMON_COMMANDS = ("run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "ui", "up")
-_MORE_COMMANDS = (
-    "submit",
-    "tasks",
-    "stats",
-    "report",
-    "workflows",
-    "data",
-    "events",
-    "workers",
-    "admin",
-    "config",
-    "serve",
+_COMMON_COMMANDS = (
+    "run",
+    "status",
+    "logs",
+    "why",
+    "cancel",
+    "rerun",
+    "pause",
+    "resume",
+    "runs",
+    "validate",
+    "deploy",
+    "ui",
+    "up",
 )
+_MORE_COMMANDS = ("submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve", "auth")
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
-_SHARED_COMMANDS = ("login", "logout", "whoami", "tokens", "projects", "pools")
-"""The commands that a single user does not need. They share one line of the help."""
 
 
 class _RootCommandGroup(ExtensibleCommandGroup):
@@ -55,13 +55,11 @@ class _RootCommandGroup(ExtensibleCommandGroup):
         del formatter  # Like Typer's own help, this is printed directly.
         lines = ["Usage: warrener COMMAND [ARGS]...", self.help or ""]
         headings = {0: "Common commands:", len(_COMMON_COMMANDS): "More commands:"}
-        for index, name in enumerate(name for name in self.list_commands(ctx) if name not in _SHARED_COMMANDS):
+        for index, name in enumerate(self.list_commands(ctx)):
             if index in headings:
                 lines.append(typer.style(headings[index], bold=True))
             summary = (self._get_description(name) or "").partition("\n")[0]
             lines.append(f"  {name:<10} {summary}")
-        shared = [name for name in _SHARED_COMMANDS if name in self.commands]
-        lines.append(typer.style("Shared installations: ", bold=True) + ", ".join(shared))
         params = (param for param in self.get_params(ctx) if param.name != "show_completion")
         options = ", ".join(max(param.opts, key=len) for param in params)
         lines += [f"Options: {options}", self.epilog or ""]

@@ -25,8 +25,8 @@ def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Validati
         return
     try:
         with Client(overload_timeout_s=0) as client:
-            targets_config = parse_targets_config(client.get_targets().file, is_applied=True) if uses_targets else None
-            limits = client.list_limits() if definition.limits else []
+            targets_config = parse_targets_config(client.get("targets").file, is_applied=True) if uses_targets else None
+            limits = client.get("limits") if definition.limits else []
     except WarrenerError as error:
         reason = "the gateway is unavailable" if isinstance(error, UnavailableError) else str(error)
         print_stderr(f"Targets, applications, options and limits were not checked: {reason}.")

@@ -48,12 +48,14 @@ class AuditedRequest:
         user: The user who has logged in with the request.
         runs: The projects that the request concerns, each with the IDs of the runs that it concerns there.
         forbidden_runs: Likewise, the runs that a bulk command has left out because the caller may not change them.
+        objects: The objects that a file has created or changed, as `KIND/NAME`, by project.
         workflow: The name of the workflow that the request has deployed.
     """
 
     user: str = ""
     workflow: str = ""
     runs: dict[str, list[str]] = field(default_factory=dict)
+    objects: dict[str, list[str]] = field(default_factory=dict)
     forbidden_runs: dict[str, list[str]] = field(default_factory=dict)
 
 
@@ -64,6 +66,12 @@ def add_audit_project(project: str, runs: Iterable[str] = (), *, is_forbidden: b
     """Show the current request in a project's audit log, with the IDs of the project's runs that it concerns."""
     if (request := audited_request.get()) is not None:
         (request.forbidden_runs if is_forbidden else request.runs).setdefault(project, []).extend(runs)
+
+
+def add_audit_objects(project: str, objects: Iterable[str]) -> None:
+    """Record the objects that the current request has changed in a project, which is empty for the installation."""
+    if (request := audited_request.get()) is not None:
+        request.objects.setdefault(project, []).extend(objects)
 
 
 def set_audit_user(user: str) -> None:

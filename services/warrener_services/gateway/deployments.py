@@ -111,7 +111,7 @@ def get_scheduled_deployment(tx: Transaction, name: str) -> ScheduleRow:
     if row.deployed.rule is None:
         raise ConflictError(
             f"{row.deployed.workflow} has no schedule; add one and deploy it again. For its `on:` triggers, "
-            "see `warrener data triggers`"
+            "see `warrener admin get triggers`"
         )
     return row
 

@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
+from warrener.api.kinds import KINDS, ObjectKind, Verb
+from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.core.users import Role
 from warrener.core.validation_messages import format_name
@@ -32,6 +34,7 @@ class RoleScope(Enum):
     PROJECT = auto()  # In the project that the request selects, or else in the caller's default project.
     OBJECT = auto()  # In the project of the run, backfill or alert that the request names.
     BODY = auto()  # In the project of each run in the request's body.
+    SECTIONS = auto()  # In any project. Each section of the file in the body also needs the permission of its kind.
     LIST = auto()  # In the project that the request selects, or else in any project.
     SHARED = auto()  # In any project. The route shows resources that projects share.
 
@@ -58,7 +61,26 @@ SUBMIT_LIST = Permission(Role.SUBMITTER, RoleScope.LIST)
 MAINTAIN_LIST = Permission(Role.MAINTAINER, RoleScope.LIST)
 VIEW_SHARED = Permission(Role.VIEWER, RoleScope.SHARED)
 
+
+def format_kind_route(kind: ObjectKind, verb: Verb) -> str:
+    """Return the key of a kind's verb in `ROUTE_PERMISSIONS`."""
+    method, segments = kind.get_route(verb)
+    return f"{method} {API_PREFIX}/{'/'.join(segments)}"
+
+
+def _get_kind_permission(kind: ObjectKind, role: Role) -> Permission:
+    scopes = {"installation": RoleScope.SHARED, "project": RoleScope.PROJECT, "object": RoleScope.OBJECT}
+    return ADMIN if role is Role.ADMIN else Permission(role, scopes[kind.scope])
+
+
 ROUTE_PERMISSIONS: dict[str, Permission] = {
+    # The kinds of objects with common verbs
+    **{
+        format_kind_route(kind, verb): _get_kind_permission(kind, operation.role)
+        for kind in KINDS.values()
+        for verb, operation in kind.operations.items()
+    },
+    "POST /api/v1/apply": Permission(Role.MAINTAINER, RoleScope.SECTIONS),
     # Runs
     "POST /api/v1/runs": SUBMIT,
     "POST /api/v1/dry-runs": SUBMIT,
@@ -94,8 +116,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/runs/{run}/cancel": CHANGE_RUN,
     "POST /api/v1/runs/{run}/rerun": CHANGE_RUN,
     "POST /api/v1/runs/{run}/skip": CHANGE_RUN,
-    "POST /api/v1/runs/{run}/pause": CHANGE_RUN,
-    "POST /api/v1/runs/{run}/resume": CHANGE_RUN,
     "POST /api/v1/runs/{run}/throttle": CHANGE_RUN,
     "POST /api/v1/runs/{run}/approve": CHANGE_RUN,
     "POST /api/v1/runs/{run}/change": CHANGE_RUN,
@@ -104,21 +124,15 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     # Workflows, schedules and code
     "GET /api/v1/workflows": VIEW_PROJECT,
     "GET /api/v1/workflows/{name}": VIEW_PROJECT,
-    "GET /api/v1/schedules": VIEW_PROJECT,
-    "GET /api/v1/schedules/{workflow}": VIEW_PROJECT,
-    "GET /api/v1/schedules/{workflow}/occurrences": VIEW_PROJECT,
+    "GET /api/v1/deployments": VIEW_PROJECT,
+    "GET /api/v1/deployments/{workflow}": VIEW_PROJECT,
+    "GET /api/v1/deployments/{workflow}/occurrences": VIEW_PROJECT,
     "POST /api/v1/workflows/{name}/runs": USE_PROJECT,
-    "POST /api/v1/schedules/{workflow}/trigger": USE_PROJECT,
-    "POST /api/v1/schedules": MAINTAIN_PROJECT,
-    "POST /api/v1/schedules/{workflow}/pause": MAINTAIN_PROJECT,
-    "POST /api/v1/schedules/{workflow}/resume": MAINTAIN_PROJECT,
-    "POST /api/v1/schedules/{workflow}/remove": MAINTAIN_PROJECT,
-    "POST /api/v1/schedules/{workflow}/backfills": MAINTAIN_PROJECT,
-    "POST /api/v1/schedule-labels/{label}/pause": MAINTAIN_PROJECT,
-    "POST /api/v1/schedule-labels/{label}/resume": MAINTAIN_PROJECT,
+    "POST /api/v1/deployments/{workflow}/trigger": USE_PROJECT,
+    "POST /api/v1/deployments": MAINTAIN_PROJECT,
+    "DELETE /api/v1/deployments/{workflow}": MAINTAIN_PROJECT,
+    "POST /api/v1/deployments/{workflow}/backfills": MAINTAIN_PROJECT,
     "GET /api/v1/backfills/{backfill}": VIEW_OBJECT,
-    "POST /api/v1/backfills/{backfill}/pause": MAINTAIN_OBJECT,
-    "POST /api/v1/backfills/{backfill}/resume": MAINTAIN_OBJECT,
     "POST /api/v1/backfills/{backfill}/cancel": MAINTAIN_OBJECT,
     "PUT /api/v1/code-packages/{digest}": USE_PROJECT,
     "POST /api/v1/code-packages/{digest}/chunks": USE_PROJECT,
@@ -129,9 +143,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/dataset": VIEW_PROJECT,
     "GET /api/v1/cache": VIEW_PROJECT,
     "GET /api/v1/cache/entries": VIEW_PROJECT,
-    "GET /api/v1/consumers/{consumer_type}": VIEW_PROJECT,
-    "GET /api/v1/consumers/{consumer_type}/{name}/deliveries": VIEW_PROJECT,
-    "GET /api/v1/subscriptions": VIEW_PROJECT,
     "GET /api/v1/subscriptions/{name}/events": VIEW_PROJECT,
     "GET /api/v1/subscriptions/{name}/stream": VIEW_PROJECT,
     "POST /api/v1/announcements": USE_PROJECT,
@@ -141,14 +152,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/sources/{source}/batches": USE_PROJECT,
     "POST /api/v1/retractions": MAINTAIN_PROJECT,
     "POST /api/v1/cache/invalidations": MAINTAIN_PROJECT,
-    "POST /api/v1/sources": MAINTAIN_PROJECT,
-    "POST /api/v1/sources/{source}/remove": MAINTAIN_PROJECT,
-    "POST /api/v1/consumers/{consumer_type}/{name}/pause": MAINTAIN_PROJECT,
-    "POST /api/v1/consumers/{consumer_type}/{name}/resume": MAINTAIN_PROJECT,
-    "POST /api/v1/consumers/{consumer_type}/{name}/replay": MAINTAIN_PROJECT,
-    "POST /api/v1/consumers/{consumer_type}/{name}/discard": MAINTAIN_PROJECT,
-    "POST /api/v1/subscriptions/{name}": MAINTAIN_PROJECT,
-    "POST /api/v1/subscriptions/{name}/remove": MAINTAIN_PROJECT,
     "POST /api/v1/hooks/{source}": PUBLIC,
     "POST /api/v1/callbacks/{token}": PUBLIC,
     # Alerts
@@ -161,12 +164,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/workers/{name}": VIEW_SHARED,
     "GET /api/v1/queues": VIEW_SHARED,
     "GET /api/v1/host-failures": VIEW_SHARED,
-    "GET /api/v1/limits": VIEW_SHARED,
-    "GET /api/v1/limits/{name}": VIEW_SHARED,
-    "GET /api/v1/targets": VIEW_SHARED,
-    "GET /api/v1/scheduling-policy": ADMIN,
-    "GET /api/v1/suspensions": VIEW_SHARED,
-    "GET /api/v1/circuits": ADMIN,
     "GET /api/v1/members": VIEW_SHARED,
     "GET /api/v1/scaling-groups": ADMIN,
     "GET /api/v1/pools": ADMIN,
@@ -174,28 +171,13 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/pools/{name}/update": ADMIN,
     "POST /api/v1/pools/{name}/rotate": ADMIN,
     "POST /api/v1/pools/{name}/revoke": ADMIN,
-    "PUT /api/v1/targets": ADMIN,
-    "PUT /api/v1/scheduling-policy": ADMIN,
-    "PUT /api/v1/limits/{name}": ADMIN,
-    "PUT /api/v1/suspensions/{scope}/{name}": ADMIN,
-    "DELETE /api/v1/limits/{name}": ADMIN,
-    "DELETE /api/v1/suspensions/{scope}/{name}": ADMIN,
-    "POST /api/v1/circuits/{name}/open": ADMIN,
-    "POST /api/v1/circuits/{name}/close": ADMIN,
     # The installation
     "GET /health": PUBLIC,
     "GET /api/v1/openapi.json": ANY_USER,
     "GET /api/v1/schema": ANY_USER,
     "GET /api/v1/audit-events": MAINTAIN_LIST,
     "GET /metrics": ADMIN,
-    "GET /api/v1/config": ADMIN,
-    "PUT /api/v1/config/{name}": ADMIN,
-    "DELETE /api/v1/config/{name}": ADMIN,
-    "GET /api/v1/dead-letters": ADMIN,
     "GET /api/v1/dead-letters/reasons": ADMIN,
-    "GET /api/v1/dead-letters/{dead_letter_id}": ADMIN,
-    "POST /api/v1/dead-letters/{dead_letter_id}/replay": ADMIN,
-    "DELETE /api/v1/dead-letters/{dead_letter_id}": ADMIN,
     # Users
     "GET /api/v1/me": ANY_USER,
     "GET /api/v1/tokens": ANY_USER,

@@ -52,11 +52,14 @@ class _PoolCampaign(TrialRecorder):
     keys_by_run: dict[str, str] = field(default_factory=dict)
 
     def run_command(self, *args: str) -> subprocess.CompletedProcess[str]:
-        """Run `warrener pools`, and append its output to `commands.log`."""
-        command, env = [sys.executable, "-m", "warrener", "pools", *args], os.environ | self.installation.settings
+        """Run `warrener admin pools`, and append its output to `commands.log`."""
+        command, env = (
+            [sys.executable, "-m", "warrener", "admin", "pools", *args],
+            os.environ | self.installation.settings,
+        )
         done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
         with (self.installation.directory / "commands.log").open("a") as log:
-            log.write(f"$ warrener pools {' '.join(args)}\n{done.stdout}{done.stderr}")
+            log.write(f"$ warrener admin pools {' '.join(args)}\n{done.stdout}{done.stderr}")
         if done.returncode:
             raise ServerError(done.stderr)
         return done

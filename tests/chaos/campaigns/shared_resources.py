@@ -57,16 +57,16 @@ class _SharedResourceCampaign(SubmittingCampaign):
         self.fleet.run(name, command, WARRENER_GPUS=_WORKERS.get(name, ""), WARRENER_HOST=f"host-{name[-1]}")
 
     async def run_trials(self, client: AsyncClient, trials: int) -> None:
-        await wait_until(lambda: client.set_limit("tape", 1), ignore=(UnavailableError,), timeout_s=90)
-        await client.set_limit("seat", 3, rate="5/1s")
-        await client.apply_scheduling_policy(_SCHEDULING_POLICY, after=0)
+        await wait_until(lambda: client.apply({"limits": {"tape": 1}}), ignore=(UnavailableError,), timeout_s=90)
+        await client.apply({"limits": {"seat": {"maximum": 3, "rate": "5/1s"}}})
+        await client.apply({"policy": _SCHEDULING_POLICY})
         for _ in range(trials):
             for _ in range(4):
                 await self._submit_one(client)
             await asyncio.sleep(self.rng.uniform(0, 2))
             await self._inject_fault()
         await self.audit(self.fleet, _END_TIMEOUT_S)
-        if taken := [limit.name for limit in await client.list_limits() if limit.used]:
+        if taken := [limit.name for limit in await client.get("limits") if limit.used]:
             self.record_violation(f"the limits {taken} are still in use after the campaign", "stuck")
 
     async def _inject_fault(self) -> None:

@@ -41,7 +41,7 @@ async def test_every_changing_route_is_recorded_without_secrets(tmp_path: Path) 
 
 async def test_hostile_text_is_stored_short_and_printable(client: AsyncClient, raw: httpx.AsyncClient) -> None:
     headers = {"Content-Type": "application/json"}
-    await raw.post(
+    await raw.put(
         "/api/v1/subscriptions/%00%1b[2J%0a" + "x" * 5000, content=rb'{"name": "\ud800\u0000\n"}', headers=headers
     )
     await raw.post("/api/v1/runs", content=b"[" * 100_000, headers=headers)

@@ -26,7 +26,6 @@ from warrener.core.errors import ConflictError, InvalidRequestError, InvalidSett
 from warrener.runtime.ui_address import PORT_FILE, find_ui_url, format_socket_url, open_ui_socket
 from warrener_services.gateway.events import subscriptions
 from warrener_services.gateway.middleware import connection_limits, request_limits, users
-from warrener_services.gateway.routes import subscriptions as subscription_routes
 
 
 def get_ui_url(settings: Settings) -> str | None:
@@ -163,7 +162,7 @@ async def test_requests_work_with_and_without_base_path(tmp_path: Path) -> None:
 async def test_streams_outlast_connection_and_request_limits_but_not_their_session(
     settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscription_routes, "PROPAGATION_DELAY_S", 0)
+    monkeypatch.setattr("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0)
     monkeypatch.setattr(subscriptions, "_KEEPALIVE_S", 0.2)
     monkeypatch.setattr(users, "CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(users, "CACHE_LIFETIME", timedelta(0))
@@ -172,7 +171,7 @@ async def test_streams_outlast_connection_and_request_limits_but_not_their_sessi
     async with run_gateway(settings) as client, open_session(client) as browser, AsyncExitStack() as stack:
         monkeypatch.setattr(connection_limits, "MAX_UNAUTHENTICATED", 2)
         monkeypatch.setattr(connection_limits, "MAX_UNAUTHENTICATED_BURST", 2)
-        (await browser.post("/api/v1/subscriptions/all", json={})).raise_for_status()
+        (await browser.put("/api/v1/subscriptions/all", json={})).raise_for_status()
         request = ("GET", "/api/v1/subscriptions/all/stream")
         open_stream = partial(browser.stream, *request, headers={"Accept": "text/event-stream"})
         streams = [await stack.enter_async_context(open_stream()) for _ in range(7)]

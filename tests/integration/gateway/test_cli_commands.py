@@ -129,17 +129,19 @@ async def test_autoscaler_groups_are_listed_with_reasons(
 
 
 async def test_config_command_changes_live_settings(run_cli: CliInvoker) -> None:
-    assert "No overrides are set" in (await run_cli("config", "list")).stdout
-    assert "backlog is 5000" in (await run_cli("config", "set", "BACKLOG", "5000")).stdout
-    assert parse_json_output(await run_cli("config", "set", "run_retention", "9d", "--json"))["version"] == 2
-    listed = (await run_cli("config", "list")).stdout
+    assert "No overrides are set" in (await run_cli("admin", "get", "settings")).stdout
+    assert "setting/backlog created" in (await run_cli("admin", "set", "setting/backlog", "5000")).stdout
+    assert parse_json_output(await run_cli("admin", "set", "setting/run_retention", "9d", "--json"))["changes"]
+    listed = (await run_cli("admin", "get", "settings")).stdout
     assert "backlog" in listed
     assert "5000" in listed
     assert "Running services use the override 5000 instead" in (await run_cli("config", "show", "backlog")).stdout
     assert parse_json_output(await run_cli("config", "show", "backlog", "--json"))["configured"] == "5000"
-    assert "no longer overridden" in (await run_cli("config", "unset", "backlog")).stdout
-    assert not parse_json_output(await run_cli("config", "unset", "run_retention", "--json"))["value"]
-    assert parse_json_output(await run_cli("config", "list", "--json")) == []
+    assert "deleted" in (await run_cli("admin", "delete", "setting/backlog")).stdout
+    assert (
+        parse_json_output(await run_cli("admin", "delete", "setting/run_retention", "--json"))["outcome"] == "deleted"
+    )
+    assert parse_json_output(await run_cli("admin", "get", "settings", "--json")) == []
 
 
 async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: CliInvoker, store: Store) -> None:
@@ -148,13 +150,13 @@ async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: CliInvoker,
         for n in range(2)
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=dead_letters))))
-    assert "three strikes" in (await run_cli("admin", "dead-letters", "list")).stdout
-    number = str(parse_json_output(await run_cli("admin", "dead-letters", "list", "--json"))[0]["id"])
-    displayed = (await run_cli("admin", "dead-letters", "show", number)).stdout
+    assert "three strikes" in (await run_cli("admin", "get", "dead-letters")).stdout
+    number = str(parse_json_output(await run_cli("admin", "get", "dead-letters", "--json"))[0]["id"])
+    displayed = (await run_cli("admin", "get", f"dead-letter/{number}")).stdout
     assert all(part in displayed for part in ("three strikes", "warrener.control wake", "header   x: y"))
-    assert parse_json_output(await run_cli("admin", "dead-letters", "show", number, "--json"))["body"] == "{}"
-    assert "was deleted" in (await run_cli("admin", "dead-letters", "delete", number)).stdout
-    assert "no dead letter" in str((await run_cli("admin", "dead-letters", "replay", number)).exception)
+    assert parse_json_output(await run_cli("admin", "get", f"dead-letter/{number}", "--json"))["body"] == "{}"
+    assert "deleted" in (await run_cli("admin", "delete", f"dead-letter/{number}")).stdout
+    assert "no dead letter" in str((await run_cli("events", "replay", f"dead-letter/{number}")).exception)
 
 
 async def test_settings_command_shows_values_sources_and_presets(
@@ -168,7 +170,7 @@ async def test_settings_command_shows_values_sources_and_presets(
         "from": "the environment",
     }
     one = (await run_cli("config", "show", "WARRENER_LOAD_HIGH")).stdout
-    assert "warrener config set load_high" in one
+    assert "warrener admin set setting/load_high" in one
     assert parse_json_output(await run_cli("config", "show", "lease", "--json"))["name"] == "lease"
     assert "did you mean 'lease'?" in str((await run_cli("config", "show", "leas")).exception)
     assert "WARRENER_" in (await run_cli("config", "show", "--preset", "fleet")).stdout
@@ -186,52 +188,46 @@ applications:
 
 async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: CliInvoker, tmp_path: Path) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
-    assert not parse_json_output(await run_cli("admin", "targets", "apply", str(file), "--dry-run", "--json"))[
-        "applied"
-    ]
-    assert "No targets are defined" in (await run_cli("admin", "targets", "list")).stdout
-    assert "Version 1 applies" in (await run_cli("admin", "targets", "apply", str(file))).stdout
-    assert "No changes" in (await run_cli("admin", "targets", "apply", str(file))).stdout
-    table = " ".join((await run_cli("admin", "targets", "list")).stdout.split())
+    assert parse_json_output(await run_cli("admin", "apply", str(file), "--dry-run", "--json"))["dry_run"]
+    assert "No targets are defined" in (await run_cli("admin", "get", "targets")).stdout
+    assert "created" in (await run_cli("admin", "apply", str(file))).stdout
+    assert "unchanged" in (await run_cli("admin", "apply", str(file))).stdout
+    table = " ".join((await run_cli("admin", "get", "targets")).stdout.split())
     assert "hpc cpus 8 partition batch, gpu plot local plot" in table
-    assert parse_json_output(await run_cli("admin", "targets", "list", "--json"))["version"] == 1
-    assert "cpus: 8" in (await run_cli("admin", "targets", "show", "hpc")).stdout
-    assert parse_json_output(await run_cli("admin", "targets", "show", "local", "--json"))["applications"] == {
+    assert parse_json_output(await run_cli("admin", "get", "targets", "--json"))["version"] == 1
+    assert "cpus: 8" in (await run_cli("admin", "get", "target/hpc")).stdout
+    assert parse_json_output(await run_cli("admin", "get", "target/local", "--json"))["applications"] == {
         "plot": {"argv": ["plot"]}
     }
-    assert "did you mean 'hpc'" in str((await run_cli("admin", "targets", "show", "hpcc")).exception)
+    assert "did you mean 'hpc'" in str((await run_cli("admin", "get", "target/hpcc")).exception)
 
 
 @pytest.mark.parametrize("how", [(), ("--json",)])
 async def test_target_can_be_paused_and_resumed(run_cli: CliInvoker, tmp_path: Path, how: tuple[str, ...]) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
-    await run_cli("admin", "targets", "apply", str(file))
-    assert "hpc" in (await run_cli("admin", "targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
-    assert re.search(r"hpc is paused .*new disks", (await run_cli("admin", "targets", "list")).stdout)
-    assert (await run_cli("admin", "targets", "resume", "hpc", *how)).exit_code == 0
-    assert "is paused" not in (await run_cli("admin", "targets", "list")).stdout
+    await run_cli("admin", "apply", str(file))
+    assert "hpc" in (await run_cli("pause", "target/hpc", "--reason", "new disks", *how)).stdout
+    assert re.search(r"hpc is paused .*new disks", (await run_cli("admin", "get", "targets")).stdout)
+    assert (await run_cli("resume", "target/hpc", *how)).exit_code == 0
+    assert "is paused" not in (await run_cli("admin", "get", "targets")).stdout
 
 
 async def test_limit_can_be_set_shown_and_removed(run_cli: CliInvoker) -> None:
-    assert parse_json_output(await run_cli("admin", "limits", "set", "tape", "3", "--json"))["maximum"] == 3
-    assert "tape 3 0 0" in " ".join((await run_cli("admin", "limits")).stdout.split())
-    assert "tape: 0 of 3 in use, 0 waiting" in (await run_cli("admin", "limits", "show", "tape")).stdout
-    assert parse_json_output(await run_cli("admin", "limits", "show", "tape", "--json"))["held_by"] == []
-    assert "Deleted the limit tape" in (await run_cli("admin", "limits", "delete", "tape")).stdout
-    assert "There are no limits" in (await run_cli("admin", "limits")).stdout
+    assert parse_json_output(await run_cli("admin", "set", "limit/tape", "3", "--json"))["changes"]
+    assert "tape 3 0 0" in " ".join((await run_cli("admin", "get", "limits")).stdout.split())
+    assert "tape: 0 of 3 in use, 0 waiting" in (await run_cli("admin", "get", "limit/tape")).stdout
+    assert parse_json_output(await run_cli("admin", "get", "limit/tape", "--json"))["held_by"] == []
+    assert "limit/tape deleted" in (await run_cli("admin", "delete", "limit/tape")).stdout
+    assert "There are no limits" in (await run_cli("admin", "get", "limits")).stdout
 
 
-@pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
-async def test_drain_is_shown_until_resumed(
-    run_cli: CliInvoker, client: AsyncClient, store: Store, named: tuple[str, ...]
-) -> None:
+@pytest.mark.parametrize("named", ["worker/job-a", "host/node1"])
+async def test_drain_is_shown_until_resumed(run_cli: CliInvoker, client: AsyncClient, store: Store, named: str) -> None:
     row = WorkerRow.from_heartbeat(BEAT, await store.now())
     await store.transact(lambda tx: tx.workers.save([row]))
-    assert (
-        f"{named[0]} gets no new tasks" in (await run_cli("workers", "drain", *named, "--reason", "new disks")).stdout
-    )
+    assert f"{named} is paused" in (await run_cli("pause", named, "--reason", "new disks")).stdout
     assert "new disks" in (await run_cli("workers")).stdout
-    assert f"{named[0]} accepts tasks again" in (await run_cli("workers", "resume", *named)).stdout
+    assert f"{named} is resumed" in (await run_cli("resume", named)).stdout
     assert "new disks" not in (await run_cli("workers")).stdout
 
 
@@ -260,24 +256,37 @@ async def test_pool_accepts_only_its_current_broker_users(
         pools = await store.read(lambda tx: tx.pools.load())
         return [n for n in range(5) if pools.get_user_pool(f"pool.lab.{n}", "service") == "lab"]
 
-    assert "needs RabbitMQ" in str((await run_cli("pools", "add", "lab", "--project", "a")).exception)
-    added = await run_cli("pools", "add", "lab", "--project", "a", *broker)
+    assert "needs RabbitMQ" in str((await run_cli("admin", "pools", "add", "lab", "--project", "a")).exception)
+    added = await run_cli("admin", "pools", "add", "lab", "--project", "a", *broker)
     (password,) = re.findall(r"'amqps://pool\.lab\.1:(.{43})@one,two/a%2Fb\?queues=quorum'", added.stderr)
     assert password not in added.stdout
     (permissions,) = parse_json_output(added)["permissions"]
     assert (permissions["user"], permissions["vhost"], permissions["configure"]) == ("pool.lab.1", "a/b", "^$")
-    assert "already exists" in str((await run_cli("pools", "add", "lab", "--all-projects", *broker)).exception)
+    assert "already exists" in str((await run_cli("admin", "pools", "add", "lab", "--all-projects", *broker)).exception)
     assert (
-        "serves a. Containers are required" in (await run_cli("pools", "update", "lab", "--require-containers")).stdout
+        "serves a. Containers are required"
+        in (await run_cli("admin", "pools", "update", "lab", "--require-containers")).stdout
     )
-    assert "all projects. Containers are required" in (await run_cli("pools", "update", "lab", "--all-projects")).stdout
-    await run_cli("pools", "rotate", "lab", *broker)
+    assert (
+        "all projects. Containers are required"
+        in (await run_cli("admin", "pools", "update", "lab", "--all-projects")).stdout
+    )
+    await run_cli("admin", "pools", "rotate", "lab", *broker)
     assert await list_accepted() == [1, 2]
-    assert "rotating" in (await run_cli("pools", "list")).stdout
-    assert "delete_user pool.lab.1" in (await run_cli("pools", "rotate", "lab", "--finish")).stdout
+    assert "rotating" in (await run_cli("admin", "pools", "list")).stdout
+    assert "delete_user pool.lab.1" in (await run_cli("admin", "pools", "rotate", "lab", "--finish")).stdout
     assert await list_accepted() == [2]
-    assert "delete_user pool.lab.2" in (await run_cli("pools", "revoke", "lab")).stdout
-    assert "is revoked" in str((await run_cli("pools", "rotate", "lab", *broker)).exception)
+    assert "delete_user pool.lab.2" in (await run_cli("admin", "pools", "revoke", "lab")).stdout
+    assert "is revoked" in str((await run_cli("admin", "pools", "rotate", "lab", *broker)).exception)
     assert await list_accepted() == []
-    await run_cli("pools", "add", "lab", "--project", "a", *broker)
+    await run_cli("admin", "pools", "add", "lab", "--project", "a", *broker)
     assert await list_accepted() == [3]
+
+
+async def test_apply_reports_all_problems_with_their_lines(run_cli: CliInvoker, tmp_path: Path) -> None:
+    (file := tmp_path / "site.yaml").write_text(
+        "limits:\n  good: 1\n  a.b: -1\nlimitz: {}\ntargets:\n  hpc:\n    defualts: {}\nsettings:\n  log: loud\n"
+        "policy:\n  classes:\n    batch: {limits: [absent]}\n"
+    )
+    error = (await run_cli("admin", "apply", str(file))).exception
+    assert re.findall(r"site.yaml:(\d+):", str(error)) == ["3", "4", "7", "9", "12"]

@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from tests.support.gateway import NOW, WORKFLOW, run_gateway, set_run_state
+from warrener.api.kinds import KINDS
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import EVENTS_EXCHANGE
 from warrener.client.async_client import AsyncClient
@@ -184,33 +185,36 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
         "get_output_page",
         "get_schema",
         "ingest_raw",
-        "list_suspensions",
         "poll_results",
         "receive_webhook",
         "stream_events",
         "upload_chunk",
     }
-    with_method_per_scope = {"suspend", "end_suspension"}  # For example, `drain` and `pause_target`.
-    assert set(names) - methods == without_client_method | with_method_per_scope
+    with_common_verb = {
+        f"{verb}_{kind.plural if verb == 'list' else kind.name}".replace("-", "_")
+        for kind in KINDS.values()
+        for verb in kind.operations
+    }
+    assert set(names) - methods == without_client_method | with_common_verb
     assert [path for path in described["paths"] if not path.startswith("/api/v1/")] == ["/health"]
     statuses = {"400", "401", "404", "408", "409", "413", "415", "422", "429", "503"}
     assert all(statuses <= set(operation["responses"]) for operation in operations)
 
 
 async def test_only_live_settings_can_be_configured(client: AsyncClient) -> None:
-    assert await client.list_config() == []
-    assert (await client.set_config("log", "debug")).version == 1
-    (set_,) = await client.list_config()
+    assert await client.get("settings") == []
+    await client.apply({"settings": {"log": "debug"}})
+    (set_,) = await client.get("settings")
     assert (set_.name, set_.value, set_.version) == ("log", "debug", 1)
-    assert (await client.unset_config("log")).version == 2
-    assert await client.list_config() == []
+    await client.delete("setting/log")
+    assert await client.get("settings") == []
     for name, value, part in (
         ("log", "loud", "expected 'debug', 'info', 'warning' or 'error'"),
         ("lease", "60s", "read only when a service starts: set WARRENER_LEASE"),
         ("burrow", "deep", "there is no setting"),
     ):
         with pytest.raises(InvalidRequestError, match=part):
-            await client.set_config(name, value)
+            await client.apply({"settings": {name: value}})
 
 
 async def test_member_list_is_empty_without_gossip(client: AsyncClient) -> None:

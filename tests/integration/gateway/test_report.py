@@ -46,7 +46,7 @@ class _Document(HTMLParser):
 
 async def _report(settings: Settings, *args: str) -> Result:
     env = {"WARRENER_GATEWAY": settings.listen_url, "WARRENER_STATE": str(settings.state)}
-    return await asyncio.to_thread(CliRunner(env=env).invoke, app, ["report", *args])
+    return await asyncio.to_thread(CliRunner(env=env).invoke, app, ["runs", "report", *args])
 
 
 async def test_report_is_self_contained_and_safe_with_hostile_text(
@@ -88,7 +88,7 @@ async def test_report_from_a_remote_gateway_stays_small(tmp_path: Path, shape: s
         # The CLI shares no files with the gateway.
         env = {"WARRENER_GATEWAY": settings.listen_url, "WARRENER_STATE": str(tmp_path / "other")}
         denied, result = [
-            await asyncio.to_thread(CliRunner(env=env | token).invoke, app, ["report", run, "-o", "-"])
+            await asyncio.to_thread(CliRunner(env=env | token).invoke, app, ["runs", "report", run, "-o", "-"])
             for token in ({}, {"WARRENER_TOKEN": TOKEN})
         ]
     assert denied.exit_code != 0

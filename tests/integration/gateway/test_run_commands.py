@@ -111,20 +111,20 @@ async def test_dead_letter_can_be_replayed_once(client: AsyncClient, settings: S
         0, "m1", "three strikes", "warrener.control", "wake", "wake/1", b'{"shards":[3]}', {"signature": "s"}, NOW
     )
     await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=[message]))))
-    (dead_letters,) = await client.list_dead_letters()
-    displayed = await client.get_dead_letter(dead_letters.id)
+    (dead_letters,) = await client.get("dead-letters")
+    displayed = await client.get(f"dead-letter/{dead_letters.id}")
     assert (displayed.reason, displayed.body, displayed.headers) == (
         "three strikes",
         '{"shards":[3]}',
         {"signature": "(not shown)"},
     )
-    await client.replay_dead_letter(dead_letters.id)
+    await client.replay(f"dead-letter/{dead_letters.id}")
     (delivery,) = await subscription.receive(1)
     assert (delivery.kind, delivery.body, delivery.headers) == ("wake/1", message.body, {"signature": "s"})
     assert delivery.message_id != "m1"
-    assert await client.list_dead_letters() == []
+    assert await client.get("dead-letters") == []
     with pytest.raises(NotFoundError, match="no dead letter"):
-        await client.replay_dead_letter(dead_letters.id)
+        await client.replay(f"dead-letter/{dead_letters.id}")
     await broker.close()
 
 
@@ -141,20 +141,20 @@ async def test_dead_letter_from_outside_scheduler_queues_is_not_replayed(
 ) -> None:
     message = DeadLetterRow(0, "m1", "why", exchange, key, kind, b"{}", {"origin_exchange": "warrener.reports"}, NOW)
     await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=[message]))))
-    (dead_letters,) = await client.list_dead_letters()
+    (dead_letters,) = await client.get("dead-letters")
     with pytest.raises(ConflictError, match="cannot be replayed"):
-        await client.replay_dead_letter(dead_letters.id)
-    assert await client.list_dead_letters() == [dead_letters]
+        await client.replay(f"dead-letter/{dead_letters.id}")
+    assert await client.get("dead-letters") == [dead_letters]
 
 
 async def test_unroutable_dead_letter_is_kept_after_failed_replay(client: AsyncClient, store: Store) -> None:
     message = DeadLetterRow(0, "m1", "why", "warrener.reports", "99", "logs/1", b"{}", {}, NOW)
     await store.transact(lambda tx: tx.write(ChangeSet(messages=BrokerMessageChanges(dead_letters=[message]))))
-    (dead_letters,) = await client.list_dead_letters()
+    (dead_letters,) = await client.get("dead-letters")
     with pytest.raises(GatewayUnavailableError):
-        await client.replay_dead_letter(dead_letters.id)
-    assert await client.delete_dead_letter(dead_letters.id) == dead_letters
-    assert await client.list_dead_letters() == []
+        await client.replay(f"dead-letter/{dead_letters.id}")
+    await client.delete(f"dead-letter/{dead_letters.id}")
+    assert await client.get("dead-letters") == []
 
 
 async def test_run_command_is_validated_and_stored_with_actor_and_reason(client: AsyncClient, store: Store) -> None:
@@ -236,7 +236,7 @@ async def test_rejected_approval_cannot_have_answer(client: AsyncClient, store: 
 
 
 async def test_revision_is_checked_against_the_target_of_its_run(client: AsyncClient, store: Store) -> None:
-    await client.apply_targets({"targets": {"local": {"max": {"cpus": 2}}, "big": {"max": {"cpus": 8}}}}, after=0)
+    await client.apply({"targets": {"local": {"max": {"cpus": 2}}, "big": {"max": {"cpus": 8}}}})
     run = (await client.submit({"workflow": "w", "tasks": {"a": {"shell": "true"}}}, target="big")).id
     await set_run_state(store, run, "running")
     await client.add(run, {"tasks": {"b": {"shell": "true", "resources": {"cpus": 8}}}})

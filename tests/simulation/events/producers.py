@@ -13,11 +13,10 @@ from random import Random
 from typing import Any
 
 from tests.simulation.store import START_TIME
+from warrener.api.admin import PauseRequest
 from warrener.api.datasets_and_events import (
-    ApplyEventSourcesRequest,
     DatasetAnnouncementBatchRequest,
     DatasetRetractionRequest,
-    EventConsumerActionRequest,
     InvalidateCacheRequest,
     SubscriptionRequest,
     TaskCallbackRequest,
@@ -28,14 +27,15 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
 from warrener.events.journal import open_journal
-from warrener.events.topics import format_topic
 from warrener.events.workflow_links import link_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.triggers import parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion, subscriptions
-from warrener_services.gateway.routes import cache, datasets, events
+from warrener_services.gateway.kinds import events
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.routes import cache, datasets
 
 SUBSCRIPTION_TOPIC = "subscription:default/all"
 _CALL = {"call": {"function": "app.f"}}
@@ -68,8 +68,7 @@ def set_up(tx: Transaction, shards: int) -> None:
             tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(one, START_TIME)])))
             tx.schedules.deploy(version, get_schedule_shard(version.schedule, shards))
             link_workflow(journal, version, one.definition)
-        request = ApplyEventSourcesRequest(file={"sources": _SOURCES}, by="tester")
-        consumers.apply_sources(journal, "default", parse_sources(request.file), request)
+        consumers.apply_sources(journal, "default", parse_sources({"sources": _SOURCES}), "tester")
         subscriptions.subscribe(journal, "default", SUBSCRIPTION_TOPIC, SubscriptionRequest())
 
 
@@ -86,8 +85,8 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
         return partial(datasets.announce, announcements, "default", gateway)
 
     retract = partial(datasets.retract, DatasetRetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
-    trigger = format_topic("trigger", "default", rng.choice([*_TRIGGERS]))
-    trigger_args = (trigger, EventConsumerActionRequest(by="tester"), gateway)
+    trigger = KindRequest(gateway, rng.choice([*_TRIGGERS]), "trigger", "default")
+    trigger_args = (trigger, PauseRequest(by="tester"))
     await asyncio.gather(
         *(
             in_turn(

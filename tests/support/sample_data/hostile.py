@@ -70,12 +70,12 @@ async def create_hostile_data(client: AsyncClient, broker: Broker) -> dict[str, 
     workflow, owner = _build_workflow(), "w" * 64
     options: dict[str, Any] = {"owner": owner, "tags": [SHORT_TEXT, SCRIPT_URL], "note": f"{TEXT} {LONG_WORD}"}
     await client.deploy(workflow, owner=owner)
-    await client.pause_schedule(WORKFLOW_NAME, reason=TEXT)
+    await client.pause(f"schedule/{WORKFLOW_NAME}", reason=TEXT)
     finished = await client.submit(workflow, {"text": TEXT, "log": LOG_TEXT}, key=TEXT, **options)
     await finished.wait()
     await client.skip(finished.id, "exit", reason=TEXT)
 
-    await client.set_limit("hostile", 0, reason=TEXT)
+    await client.apply({"limits": {"hostile": {"maximum": 0, "reason": TEXT}}})
     call = {"function": "hostile.echo", "args": {"text": TEXT, "block": True}}
     tasks = {
         "block": {"for_each": {"over": [SHORT_TEXT], "key": "item"}, "call": call},
@@ -90,12 +90,12 @@ async def create_hostile_data(client: AsyncClient, broker: Broker) -> dict[str, 
     running = await client.submit({"workflow": "hostile", "tasks": tasks}, key=SCRIPT_URL, **options)
     await wait_for_tasks(client, running.id, "running")
 
-    await client.drain("hostile", reason=TEXT)
+    await client.pause("worker/hostile", reason=TEXT)
     await client.announce("hostile/blocked", uri=TEXT, checks={"complete": "failed"})
     await client.retract("hostile/part", reason=TEXT)
-    count = len(await client.list_dead_letters())
+    count = len(await client.get("dead-letters"))
     message = Message(REPORTS_EXCHANGE, "0", SHORT_TEXT, LOG_TEXT.encode(), SHORT_TEXT, headers={SHORT_TEXT: TEXT})
     await broker.publish(message)
-    await poll_until(client.list_dead_letters, lambda letters: len(letters) > count)
+    await poll_until(lambda: client.get("dead-letters"), lambda letters: len(letters) > count)
     await acknowledge_alert(client, "hostile/blocked", by=owner, note=TEXT)
     return {"hostile": finished.id, "hostile-running": running.id}

@@ -74,16 +74,20 @@ class _Builder:
 
     async def configure(self) -> None:
         client = self._client
-        await client.set_limit("warehouse-writers", 2, reason="More writers cause lock timeouts.", by="grace")
-        await client.set_limit("copernicus-api", 4, rate="60/m", reason="The archive's terms of use.", by="kenji")
+        await client.apply(
+            {"limits": {"warehouse-writers": {"maximum": 2, "reason": "More writers cause lock timeouts."}}}
+        )
+        await client.apply(
+            {"limits": {"copernicus-api": {"maximum": 4, "rate": "60/m", "reason": "The archive's terms of use."}}}
+        )
         policy = {"shares": {"by": "owner", "weights": {"ada": 3, "grace": 2, "kenji": 2}, "half_life": "1d"}}
-        await client.apply_scheduling_policy(policy, after=0)
+        await client.apply({"policy": policy})
         cluster = {
             "max": {"cpus": 128, "memory": "500GiB", "timeout": "2d"},
             "defaults": {"memory": "2GiB", "timeout": "1h"},
         }
         applications = {"gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}}}
-        await client.apply_targets({"targets": {"hpc": cluster}, "applications": applications}, after=0)
+        await client.apply({"targets": {"hpc": cluster}, "applications": applications})
         first_version = read_workflow("daily-sales") | {"version": "1.7"}
         first_version["schedule"]["cron"] = "0 3 * * *"
         await client.deploy(first_version, owner="grace", by="grace")
@@ -143,7 +147,7 @@ class _Builder:
         await wait_for_tasks(client, self.runs["waits-for-limit"], "succeeded", 4)
         for name in ("waits-for-approval", "waits-for-worker", "waits-for-retry"):
             await wait_for_tasks(client, self.runs[name], "succeeded")
-        await client.pause_schedule("weekly-forecast", reason="The price list is late.")
+        await client.pause("schedule/weekly-forecast", reason="The price list is late.")
 
     async def _submit(
         self, name: str, workflow: str, owner: str, params: Mapping[str, Any] | None = None, **options: Any
@@ -167,11 +171,11 @@ class _Builder:
 
 async def _cause_incidents(client: AsyncClient, broker: Broker) -> None:
     """Create a drain, dead letters and alerts, one of which is acknowledged."""
-    await client.drain("node-03", host=True, reason="Kernel update on Friday.", by="tomas")
+    await client.pause("host/node-03", reason="Kernel update on Friday.")
     await client.announce("prices/last-week", uri="s3://pricing/2026/week-52.parquet", checks={"complete": "failed"})
     bodies = [b'{"owner": "portal", "workflow": {"workflow": "blast", "tasks"', b'{"owner": "portal", "runs": []}']
     for number, body in enumerate(bodies):
         await broker.publish(Message(REPORTS_EXCHANGE, "submissions", "submit/1", body, f"portal-{number}"))
     await broker.publish(Message(REPORTS_EXCHANGE, "0", "reports/9", b'{"worker": "job-node-07"}', "job-node-07-1"))
-    await poll_until(client.list_dead_letters, lambda letters: len(letters) >= 3)
+    await poll_until(lambda: client.get("dead-letters"), lambda letters: len(letters) >= 3)
     await acknowledge_alert(client, "prices/last-week", by="tomas", note="I have asked the provider to send it again.")

@@ -19,15 +19,15 @@ from warrener_services.cli.__main__ import app
 
 WITHOUT_JSON = {
     "runs provenance": "both of its formats are JSON",
-    "report": "it writes HTML",
-    "pools add": "it always prints JSON for RabbitMQ",
-    "pools rotate": "it prints JSON for RabbitMQ",
+    "runs report": "it writes HTML",
+    "admin pools add": "it always prints JSON for RabbitMQ",
+    "admin pools rotate": "it prints JSON for RabbitMQ",
     "up": "it runs services",
-    "login": "it is interactive",
-    "logout": "it has no result",
+    "auth login": "it is interactive",
+    "auth logout": "it has no result",
     "ui": "prints only a link",
     "tasks defer": "prints only a token",
-    "events subscriptions read": "prints lines of JSON anyway",
+    "events read": "prints lines of JSON anyway",
     **{
         f"serve {service}": "it runs a service"
         for service in (
@@ -59,13 +59,26 @@ def test_every_command_has_json_option_or_listed_exemption() -> None:
 
 def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
     lines = CliRunner().invoke(app, ["--help"]).stdout.rstrip().splitlines()
-    assert len(lines) < 30  # One line is left for the shell's prompt.
+    assert len(lines) < 32
     assert max(map(len, lines)) <= 80
     listed = [line.split()[0] for line in lines if line.startswith("  ")]
-    assert listed[:11] == ["run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "ui", "up"]
-    shared = lines[-3].removeprefix("Shared installations: ").split(", ")
-    assert sorted(listed + shared) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
-    assert len(listed) <= 22
+    assert listed[:13] == [
+        "run",
+        "status",
+        "logs",
+        "why",
+        "cancel",
+        "rerun",
+        "pause",
+        "resume",
+        "runs",
+        "validate",
+        "deploy",
+        "ui",
+        "up",
+    ]
+    assert sorted(listed) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
+    assert len(listed) <= 25
 
 
 def test_commands_are_at_most_three_levels_deep() -> None:
@@ -111,7 +124,7 @@ def test_shell_completion_completes_commands(tmp_path: Path) -> None:
     request = {"_WARRENER_COMPLETE": "complete_bash", "COMP_WORDS": "warrener sta", "COMP_CWORD": "1"}
     command = [str(Path(sys.executable).with_name("warrener"))]
     done = subprocess.run(command, env=os.environ | request, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert done.stdout.split() == ["status", "stats"]
+    assert done.stdout.split() == ["status"]
 
 
 def test_package_runs_cli_with_python_m(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Tests for the tokens that `warrener login` stores."""
+"""Tests for the tokens that `warrener auth login` stores."""
 
 from __future__ import annotations
 
@@ -49,5 +49,5 @@ def test_damaged_or_exposed_file_is_reported() -> None:
 
 def test_login_sends_nothing_to_a_gateway_that_only_the_project_names(tmp_path: Path) -> None:
     (tmp_path / "warrener.toml").write_text('gateway = "http://127.0.0.1:1"')
-    result = CliRunner().invoke(app, ["login", "--with-token"], input="secret\n")
-    assert "If you trust that server, run: warrener login http://127.0.0.1:1" in str(result.exception)
+    result = CliRunner().invoke(app, ["auth", "login", "--with-token"], input="secret\n")
+    assert "If you trust that server, run: warrener auth login http://127.0.0.1:1" in str(result.exception)

@@ -168,12 +168,12 @@ def test_occurrence_dropped_by_redeploy_counts_as_skipped_in_window(
     events_harness: EventsHarness,
 ) -> None:
     events_harness.deploy_workflow("up", schedule="30 * * * *")
-    events_harness.client.pause_schedule("up")
+    events_harness.client.pause("schedule/up")
     events_harness.advance_to("13:00")
     run = events_harness.start_run({"a": call(awaits={"workflow": "up", "runs": "HOUR", "skipped": "fail"})})
     events_harness.advance_to("15:00")
     events_harness.deploy_workflow("up", schedule="45 * * * *")
-    events_harness.client.resume_schedule("up")
+    events_harness.client.resume("schedule/up")
     events_harness.advance_and_settle()
     assert events_harness.get_task(run).state == "upstream_failed"
 
@@ -253,7 +253,7 @@ def test_no_run_starts_with_partial_data_after_retraction(events_harness: Events
 def test_replayed_announcement_does_not_supersede_newer_one(events_harness: EventsHarness) -> None:
     deploy_and_announce(events_harness, "a/1", consume="latest", logical_time="{{ partition }}")
     deploy_and_announce(events_harness, "a/2", "a/3", consume="latest")
-    events_harness.client.replay_deliveries("trigger", "w")
+    events_harness.client.replay("trigger/w")
     events_harness.advance_and_settle()
     events_harness.finish_attempts()
     assert list_consumed_announcements(events_harness) == ["a/2", "a/3"]

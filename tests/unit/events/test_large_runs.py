@@ -13,7 +13,7 @@ from warrener.db.rows.run_commands import NewRunCommand
 def test_subscription_receives_events_for_tasks_ended_by_skip(
     events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    events_harness.client.subscribe("all", topics=["tasks"], states=["skipped"])
+    events_harness.client.apply({"subscriptions": {"all": {"topics": ["tasks"], "states": ["skipped"]}}})
     events_harness.advance_and_settle(seconds=2)
     run = events_harness.start_run({"a": call(), "b": call(needs=["a"])})
     events_harness.finish_attempts(cause="error")

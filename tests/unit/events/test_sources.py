@@ -12,15 +12,14 @@ from warrener.core.errors import InvalidRequestError
 
 
 def source(events_harness: EventsHarness, **rule: Any) -> None:
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"announce": "a/{{ event.id }}"}, **rule}}})
+    events_harness.client.apply({"sources": {"s": {"map": {"announce": "a/{{ event.id }}"}, **rule}}})
 
 
 def ingest_and_get_outcomes(events_harness: EventsHarness, *bodies: str) -> list[str]:
     events_harness.client.ingest("s", bodies)
     events_harness.advance_and_settle()
     return [
-        delivery.outcome
-        for delivery in reversed(events_harness.client.list_deliveries("source", "s", limit=len(bodies)))
+        delivery.outcome for delivery in reversed(events_harness.client.list_history("source/s", limit=len(bodies)))
     ]
 
 
@@ -64,19 +63,19 @@ def test_dead_letters_are_retained_and_replayed_once(events_harness: EventsHarne
     events_harness.advance_and_settle(days=40)
     events_harness.deploy_workflow("w", params={"n": 0})
     for number in (3, 1):
-        assert events_harness.client.replay_deliveries("source", "s").count == number
+        assert events_harness.client.replay("source/s").count == number
         events_harness.advance_and_settle()
-    assert events_harness.client.list_consumers("source")[0].counts == {"accepted": 1, "duplicate": 1, "dead": 1}
+    assert events_harness.client.get("sources")[0].counts == {"accepted": 1, "duplicate": 1, "dead": 1}
     assert [run.params for run in events_harness.list_runs_of("w")] == ['{"n":1}']
     with pytest.raises(InvalidRequestError, match="pending or dead-lettered"):
-        events_harness.client.remove_source("s")
-    events_harness.client.discard_deliveries("source", "s")
-    events_harness.client.remove_source("s")
+        events_harness.client.delete("source/s")
+    events_harness.client.discard("source/s")
+    events_harness.client.delete("source/s")
 
 
 def test_source_with_full_backlog_rejects_only_its_own_events(events_harness: EventsHarness) -> None:
     source(events_harness, backlog=2, max_bytes=9)
-    events_harness.client.apply_sources({"sources": {"other": {"map": {"signal": "go"}, "backlog": 2}}})
+    events_harness.client.apply({"sources": {"other": {"map": {"signal": "go"}, "backlog": 2}}})
     events_harness.client.ingest("s", ["1", "2"])
     for body, status in (("3", "429"), ("3" * 10, "422")):
         with pytest.raises(InvalidRequestError, match=status):
@@ -118,8 +117,10 @@ def test_subscriber_resumes_at_any_offset_and_gets_error_if_events_expired(event
     events_harness.start_run({"a": call()})
     events_harness.finish_attempts()
     assert events_harness.transact(lambda tx: tx.events.get_last_offset()) == 0
-    events_harness.client.subscribe("all")
-    events_harness.client.subscribe("some", topics=["runs"], states=["succeeded"], workflows=["w"])
+    events_harness.client.apply({"subscriptions": {"all": {}}})
+    events_harness.client.apply(
+        {"subscriptions": {"some": {"topics": ["runs"], "states": ["succeeded"], "workflows": ["w"]}}}
+    )
     events_harness.advance_and_settle()
     events_harness.start_run({"a": call(once=True, produces="a/1")})
     events_harness.crash()

@@ -34,19 +34,19 @@ def push(events_harness: EventsHarness, *, broker_is_up: bool) -> None:
 def test_alerts_resolve_when_push_succeeds_or_subscription_is_removed(
     events_harness: EventsHarness, *, is_removed: bool
 ) -> None:
-    events_harness.client.subscribe("all", amqp=True)
+    events_harness.client.apply({"subscriptions": {"all": {"amqp": True}}})
     for _ in range(6):
         push(events_harness, broker_is_up=False)
         events_harness.advance_and_settle(hours=5.5)
     kinds = "subscriber-down", "events-lost"
     assert [resolved for kind in kinds for _, resolved in events_harness.list_alerts(kind)] == [False, False]
-    events_harness.client.unsubscribe("all") if is_removed else push(events_harness, broker_is_up=True)
+    events_harness.client.delete("subscription/all") if is_removed else push(events_harness, broker_is_up=True)
     for kind in kinds:
         assert [resolved for _, resolved in events_harness.list_alerts(kind)][-2:] == [False, True]
 
 
 def test_lost_events_alert_resolves_after_day_long_gateway_outage(events_harness: EventsHarness) -> None:
-    events_harness.client.subscribe("all", amqp=True)
+    events_harness.client.apply({"subscriptions": {"all": {"amqp": True}}})
     events_harness.client.announce("a")
     events_harness.advance_and_settle(hours=26)
     push(events_harness, broker_is_up=True)

@@ -32,7 +32,7 @@ def list_consumed_announcements(events_harness: EventsHarness) -> list[str]:
 
 
 def outcomes(events_harness: EventsHarness) -> list[str]:
-    return [delivery.outcome for delivery in reversed(events_harness.client.list_deliveries("trigger", "w"))]
+    return [delivery.outcome for delivery in reversed(events_harness.client.list_history("trigger/w"))]
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
@@ -63,12 +63,12 @@ def test_trigger_creates_same_runs_regardless_of_processing_delay(
 ) -> None:
     announce(events_harness, "a/0")
     deploy_with_trigger(events_harness, **on)
-    (events_harness.client.pause_consumer if is_paused else events_harness.client.resume_consumer)("trigger", "w")
+    (events_harness.client.pause if is_paused else events_harness.client.resume)("trigger/w")
     announce(events_harness, *paths.split())
     events_harness.advance_and_settle(seconds=9)
     assert bool(list_consumed_announcements(events_harness)) != is_paused
     events_harness.crash()
-    events_harness.client.resume_consumer("trigger", "w")
+    events_harness.client.resume("trigger/w")
     events_harness.advance_and_settle()
     assert list_consumed_announcements(events_harness) == runs
 
@@ -76,7 +76,7 @@ def test_trigger_creates_same_runs_regardless_of_processing_delay(
 def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harness: EventsHarness) -> None:
     deploy_with_trigger(events_harness, datasets="a", consume="latest")
     announce(events_harness, "a/1", "a/2", "a/3", "a/4")
-    assert "is still active" in events_harness.client.list_consumers("trigger")[0].blocked
+    assert "is still active" in events_harness.client.get("triggers")[0].blocked
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
     assert (list_consumed_announcements(events_harness), outcomes(events_harness)) == (
@@ -98,7 +98,7 @@ def test_newest_usable_version_replaces_retracted_one(
     events_harness.finish_attempts()
     events_harness.advance_and_settle(seconds=31)
     assert list_consumed_announcements(events_harness) == ["a/1", *runs]
-    assert +Counter(events_harness.client.list_consumers("trigger")[0].counts) == Counter(outcomes(events_harness))
+    assert +Counter(events_harness.client.get("triggers")[0].counts) == Counter(outcomes(events_harness))
 
 
 def test_throttle_delays_runs_without_dropping_any(events_harness: EventsHarness) -> None:
@@ -237,9 +237,9 @@ def test_dead_letter_alert_resolves_when_trigger_is_removed(events_harness: Even
 
 def test_entries_are_retained_while_consumer_is_paused_and_purged_afterwards(events_harness: EventsHarness) -> None:
     deploy_with_trigger(events_harness, datasets="a")
-    events_harness.client.pause_consumer("trigger", "w")
+    events_harness.client.pause("trigger/w")
     announce(events_harness, "a/1", interval_s=40 * 86_400)
-    events_harness.client.resume_consumer("trigger", "w")
+    events_harness.client.resume("trigger/w")
     events_harness.advance_and_settle(days=8)
     assert (
         list_consumed_announcements(events_harness),
@@ -254,12 +254,12 @@ def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_
     assert events_harness.get_task(run).message == "note: the check filled blocks orders"
     assert events_harness.get_task(run).flags == TaskFlag.HAS_NOTE
     workflow = {"workflow": "w", "on": {"datasets": "order"}, "params": {"day": 1}, "tasks": {"a": call()}}
-    assert "did you mean 'orders'" in events_harness.client.deploy(workflow).warnings[0]
+    assert "did you mean 'orders'" in events_harness.client.deploy(workflow).changes[0].warnings[0]
     assert (
         "map.params.dya"
-        in events_harness.client.apply_sources(
-            {"sources": {"s": {"map": {"run": "w", "params": {"dya": 1}}}}}
-        ).warnings[0]
+        in events_harness.client.apply({"sources": {"s": {"map": {"run": "w", "params": {"dya": 1}}}}})
+        .changes[0]
+        .warnings[0]
     )
 
 

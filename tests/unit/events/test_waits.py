@@ -109,7 +109,7 @@ def test_unreachable_host_opens_circuit_but_missing_file_does_not(
     assert "blocked: host:podaac down since" in events_harness.explain(run)
     events_harness.advance_and_settle(seconds=4)
     events_harness.answer_sensor_checks("present")
-    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])
+    assert (events_harness.get_task(run).state, events_harness.client.get("circuits")) == ("dispatched", [])
 
 
 def start_deferring_task(events_harness: EventsHarness, **more: Any) -> tuple[str, str]:
@@ -199,13 +199,13 @@ def test_task_eventually_fails_if_only_it_reports_target_down(events_harness: Ev
 
 def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
-    events_harness.client.open_circuit("target:local")
+    events_harness.client.pause("circuit/target:local")
     events_harness.advance_and_settle()
     run = events_harness.start_run({"a": job()})
     events_harness.advance_and_settle(hours=1)
     events_harness.advance_and_settle()
     assert events_harness.get_task(run).state == "ready"
-    events_harness.client.close_circuit("target:local")
+    events_harness.client.resume("circuit/target:local")
     events_harness.advance_and_settle()
     assert events_harness.get_task(run).state == "dispatched"
 
@@ -257,7 +257,7 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
     assert "blocked: target:local down since" in events_harness.explain(run)
     events_harness.deliver(worker.report(grant)) if by_report else heartbeat()
     events_harness.advance_and_settle()
-    assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])
+    assert (events_harness.get_task(run).state, events_harness.client.get("circuits")) == ("dispatched", [])
 
 
 def test_wait_is_deleted_with_its_run(events_harness: EventsHarness) -> None:

@@ -118,7 +118,7 @@ def test_cancel_deletes_job(tmp_path: Path, service: Any, is_gone: bool) -> None
 
 def test_notification_can_arrive_before_launch_returns(tmp_path: Path, service: Any) -> None:
     events_harness = make_harness(tmp_path, service)
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "http-lab"}}}})
+    events_harness.client.apply({"sources": {"s": {"map": {"external": "http-lab"}}}})
     run = events_harness.submit_external()
     events_harness.client.ingest("s", ['{"id": 0, "state": "failed", "error": "spilt", "announce": "logs/0"}'])
     events_harness.advance_and_settle()

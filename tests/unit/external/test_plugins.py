@@ -136,7 +136,7 @@ def test_python_builder_preserves_external_job_and_data_fields() -> None:
 
 def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_path: Path) -> None:
     events_harness = ExternalJobHarness(tmp_path, "spool-2", {"directory": str(tmp_path)})
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool-2"}}}})
+    events_harness.client.apply({"sources": {"s": {"map": {"external": "spool-2"}}}})
     run = events_harness.submit_external()
     event = {"type": "measured", "order": events_harness.launch(), "file": "x.csv"}
     for body, outcome, description in [
@@ -148,7 +148,7 @@ def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_pat
         assert events_harness.get_task(run).state == "deferred"
         events_harness.client.ingest("s", [json.dumps(body)])
         events_harness.advance_and_settle()
-        (delivery,) = events_harness.client.list_deliveries("source", "s", limit=1)
+        (delivery,) = events_harness.client.list_history("source/s", limit=1)
         assert (delivery.outcome, delivery.detail[: len(description)]) == (outcome, description)
     assert (events_harness.get_task(run).output, events_harness.client.get_dataset("spectra/7").versions) == (
         '"x.csv"',
@@ -165,11 +165,11 @@ def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
     monkeypatch.setattr(registry, "ADAPTER_COOLDOWN_S", 0)
     monkeypatch.setattr(registry, "_cooldowns", {})
     monkeypatch.setattr(get_adapter("spool"), part, hanging := Mock(side_effect=lambda *_: free.wait(20) and []))
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool"}}}})
+    events_harness.client.apply({"sources": {"s": {"map": {"external": "spool"}}}})
     events_harness.client.ingest("s", ['{"type": "measured"}'] * 3)
     events_harness.advance_and_settle()
     assert (
-        [delivery.outcome for delivery in events_harness.client.list_deliveries("source", "s")],
+        [delivery.outcome for delivery in events_harness.client.list_history("source/s")],
         hanging.call_count,
     ) == (
         ["dead"] * 3,
@@ -177,15 +177,15 @@ def test_hung_adapter_is_abandoned_and_not_called_again_until_it_returns(
     )
     free.set()
     registry._cooldowns["spool"][0].join()
-    events_harness.client.replay_deliveries("source", "s")
+    events_harness.client.replay("source/s")
     events_harness.advance_and_settle()
-    assert events_harness.client.list_deliveries("source", "s", outcome="dead") == []
+    assert events_harness.client.list_history("source/s", outcome="dead") == []
 
 
 def test_time_spent_in_adapter_ends_event_processor_step(monkeypatch: pytest.MonkeyPatch) -> None:
     events_harness = EventsHarness()
     monkeypatch.setattr(registry, "monotonic", count(0, 0.2).__next__)
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"external": "spool"}}}})
+    events_harness.client.apply({"sources": {"s": {"map": {"external": "spool"}}}})
     events_harness.client.ingest("s", ['{"type": "warm"}'] * 3)
     run_sync(events_harness.event_processor.step())
-    assert len(events_harness.client.list_deliveries("source", "s")) == 1
+    assert len(events_harness.client.list_history("source/s")) == 1

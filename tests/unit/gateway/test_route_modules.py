@@ -10,7 +10,9 @@ import pytest
 from warrener_services.gateway import routes
 
 
-@pytest.mark.parametrize("module", [module.name for module in pkgutil.iter_modules(routes.__path__)])
+@pytest.mark.parametrize(
+    "module", sorted({*routes.ROUTE_MODULES, *(module.name for module in pkgutil.iter_modules(routes.__path__))})
+)
 def test_every_route_is_found_by_its_path(module: str) -> None:
     for router in routes.load_routers((module,)):
         for route in router.routes:

@@ -110,7 +110,7 @@ def _accepted_runs(harness: Harness) -> None:
 
 
 def _events(harness: Harness) -> None:
-    harness.client.apply_sources({"sources": {"s": {"filter": "'x' | upper == 'y'", "map": {"signal": "e"}}}})
+    harness.client.apply({"sources": {"s": {"filter": "'x' | upper == 'y'", "map": {"signal": "e"}}}})
     harness.client.ingest("s", [json.dumps({"n": n}) for n in range(40)])
 
 
@@ -315,9 +315,9 @@ def test_many_schedules_of_one_owner_do_not_delay_another_owner(
 
 def test_many_sources_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
     slow = {"filter": "'x' | upper == 'y'", "map": {"signal": "e"}}
-    harness.client.apply_sources({"sources": {f"s{n}": slow for n in range(15)}})
+    harness.client.apply({"sources": {f"s{n}": slow for n in range(15)}})
     harness.deploy_workflow("zz", {"s": SWITCH})
-    harness.client.apply_sources({"sources": {"zz": {"map": {"run": "zz", "params": {}}}}})
+    harness.client.apply({"sources": {"zz": {"map": {"run": "zz", "params": {}}}}})
     harness.transact(lambda tx: tx.events.consumers.put(tx.events.consumers.find(20)[-1]._replace(owner="other")))
     harness.settle()
     for name in [*(f"s{n}" for n in range(15)), "zz"]:

@@ -41,7 +41,7 @@ def _from_output(events_harness: EventsHarness, task: dict[str, Any], output: An
 
 def _from_event(events_harness: EventsHarness, params: dict[str, Any]) -> None:
     events_harness.deploy_workflow("w", {"a": job_with("{{ params.p }}")}, params=params)
-    events_harness.client.apply_sources({"sources": {"s": {"map": {"run": "w", "params": {"p": "{{ event.title }}"}}}}})
+    events_harness.client.apply({"sources": {"s": {"map": {"run": "w", "params": {"p": "{{ event.title }}"}}}}})
     events_harness.client.ingest("s", [json.dumps({"title": DB})])
     events_harness.settle()
 

@@ -104,7 +104,7 @@ def test_plan_is_unchanged_without_targets_file():
             {"argv": ["a"], "target": "hpc", "target_options": {"qos": "high"}},
             ("target_options.qos: jobs on hpc cannot set qos; it offers partition. "
 "An admin can add `options: {qos: [high]}` "
-"under `targets: hpc:` in the targets file, and apply it with `warrener admin targets apply FILE`"),
+"under `targets: hpc:` in the targets file, and apply it with `warrener admin apply FILE`"),
         ),
         (
             {"argv": ["a"], "target": "hpc", "resources": {"memory": "65GiB"}},
@@ -168,7 +168,7 @@ def test_timeout_growth_leaves_time_for_other_job_steps():
 
 def test_applications_and_options_are_rejected_without_targets_file():
     (description,) = get_problems({"application": "gromacs"}, EMPTY_TARGETS_CONFIG)
-    assert "`warrener admin targets apply`" in description
+    assert "`warrener admin apply`" in description
     (description,) = get_problems(
         {"argv": ["a"], "target": "hpc", "target_options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG
     )

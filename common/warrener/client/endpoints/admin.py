@@ -1,43 +1,33 @@
 """The client methods that administer an installation.
 
-They cover settings, targets, workers, limits, the scheduling policy, dead letters, alerts and owners' email addresses.
+They cover logins, workers, queues, the audit log, alerts and owners' email addresses.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 
 from warrener.api.admin import (
-    ConfigFileVersionView,
-    ConfigValueView,
     GatewayHealthView,
     GossipMemberView,
-    LimitDetailView,
-    LimitView,
     ScalingGroupView,
-    SchedulingPolicyView,
-    SuspensionView,
-    TargetsFileView,
     WorkerView,
 )
 from warrener.api.alerts import (
     AlertDetailView,
     AlertView,
-    DeadLetterDetailView,
     DeadLetterReasonView,
-    DeadLetterView,
     EmailAddressView,
 )
 from warrener.api.audit import AuditEventView
 from warrener.api.login import LoginOptionsView, LoginTokenView, LoginUrlView
 from warrener.api.overview import HostFailureList, OverviewView, QueueView
-from warrener.client.endpoints.code_packages import CodePackageApi
+from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import as_list, build_path
-from warrener.core.json_utils import Json
 
 
-class AdminApi(CodePackageApi):
+class AdminApi(ClientApiBase):
     """The client methods that administer the installation."""
 
     async def get_health(self) -> GatewayHealthView:
@@ -75,56 +65,6 @@ class AdminApi(CodePackageApi):
         """
         return await self._post(LoginTokenView, "/login", {"code": code, "verifier": verifier}, idempotent=False)
 
-    async def list_config(self) -> list[ConfigValueView]:
-        """List the installation-wide settings that were configured at run time."""
-        return await self._get(list[ConfigValueView], "/config")
-
-    async def set_config(self, name: str, value: str) -> ConfigValueView:
-        """Set a setting for all services."""
-        return await self._put(ConfigValueView, build_path("config", name), {"value": value})
-
-    async def unset_config(self, name: str) -> ConfigValueView:
-        """Unset a setting, so that each service's local value applies again."""
-        return await self._delete(ConfigValueView, build_path("config", name), idempotent=True)
-
-    async def get_targets(self) -> TargetsFileView:
-        """Return the current version of the targets file."""
-        return await self._get(TargetsFileView, "/targets")
-
-    async def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsFileView:
-        """Apply a new version of the targets file.
-
-        Args:
-            file: The content of the file.
-            after: The number of the current version, which the new one replaces.
-
-        Raises:
-            InvalidWorkflowError: If the file is invalid.
-            ConflictError: If `after` is not the current version.
-        """
-        return await self._put(TargetsFileView, "/targets", {"file": dict(file), "after": after, "by": self._owner})
-
-    async def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> SuspensionView:
-        """Stop sending new jobs to a target.
-
-        Args:
-            name: The name of the target.
-            reason: The reason to record.
-            by: The user to record. The default is the current user.
-
-        Raises:
-            NotFoundError: If there is no such target. The message suggests the most similar name.
-        """
-        return await self._suspend("target", name, reason, by)
-
-    async def resume_target(self, name: str) -> SuspensionView:
-        """Resume sending jobs to a paused target.
-
-        Raises:
-            NotFoundError: If no target with this name is paused.
-        """
-        return await self._delete(SuspensionView, build_path("suspensions", "target", name))
-
     async def list_members(self) -> list[GossipMemberView]:
         """List the members of the gossip pool that the gateway knows about."""
         return await self._get(list[GossipMemberView], "/members")
@@ -156,157 +96,13 @@ class AdminApi(CodePackageApi):
         """
         return await self._get(WorkerView, build_path("workers", name))
 
-    async def drain(
-        self,
-        name: str,
-        *,
-        host: bool = False,
-        reason: str = "",
-        by: str | None = None,
-        begins_at: datetime | None = None,
-        ends_at: datetime | None = None,
-    ) -> SuspensionView:
-        """Stop sending new work to a worker, or to all workers on a host. Running attempts continue.
-
-        Args:
-            name: The name of the worker or the host.
-            host: Whether `name` is a host.
-            reason: The reason to record.
-            by: The user to record. The default is the current user.
-            begins_at: The time at which the drain begins. The default is now.
-            ends_at: The time at which the drain ends automatically, if any.
-
-        Raises:
-            NotFoundError: If there is no such worker or host. The message suggests the most similar name.
-        """
-        return await self._suspend("host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at)
-
-    async def resume_worker(self, name: str, *, host: bool = False) -> SuspensionView:
-        """End the drain of a worker or, if `host` is true, of a host.
-
-        Raises:
-            NotFoundError: If there is no such drain.
-        """
-        return await self._delete(SuspensionView, build_path("suspensions", "host" if host else "worker", name))
-
-    async def list_limits(self) -> list[LimitView]:
-        """List the named limits on the amount of work that may run concurrently."""
-        return await self._get(list[LimitView], "/limits")
-
-    async def get_limit(self, name: str) -> LimitDetailView:
-        """Return a limit with the tasks that hold it and the next tasks that are waiting for it.
-
-        Raises:
-            NotFoundError: If there is no such limit.
-        """
-        return await self._get(LimitDetailView, build_path("limits", name))
-
-    async def set_limit(
-        self,
-        name: str,
-        maximum: int | None = None,
-        *,
-        rate: str | None = None,
-        burst: int | None = None,
-        reason: str = "",
-        by: str | None = None,
-    ) -> LimitView:
-        """Create or replace a limit.
-
-        Args:
-            name: The name of the limit. A pattern such as `writer:*` sets a separate limit for each matching name.
-            maximum: The maximum number of units that may be in use at the same time.
-            rate: The maximum rate at which tasks may start, such as `100/1m`.
-            burst: The number of tasks that may start at once after an idle period.
-            reason: The reason to record.
-            by: The user to record. The default is the current user.
-        """
-        given = {
-            field: value
-            for field, value in {"maximum": maximum, "rate": rate, "burst": burst}.items()
-            if value is not None
-        }
-        body = {**given, "by": by or self._owner, "reason": reason}
-        return await self._put(LimitView, build_path("limits", name), body)
-
-    async def remove_limit(self, name: str) -> LimitView:
-        """Remove a limit. Tasks that use the limit wait until it is set again.
-
-        Raises:
-            NotFoundError: If there is no such limit.
-        """
-        return await self._delete(LimitView, build_path("limits", name))
-
-    async def get_scheduling_policy(self) -> SchedulingPolicyView:
-        """Return the current scheduling file, the fair-share usage, and all pauses and drains."""
-        return await self._get(SchedulingPolicyView, "/scheduling-policy")
-
-    async def apply_scheduling_policy(self, file: Mapping[str, Json], *, after: int) -> ConfigFileVersionView:
-        """Apply a new version of the scheduling file.
-
-        Args:
-            file: The content of the file.
-            after: The number of the current version, which the new one replaces.
-
-        Raises:
-            InvalidWorkflowError: If the file is invalid.
-            ConflictError: If `after` is not the current version.
-        """
-        body = {"file": dict(file), "after": after, "by": self._owner}
-        return await self._put(ConfigFileVersionView, "/scheduling-policy", body)
-
-    async def pause_all(self, scope: str, name: str, *, reason: str = "") -> SuspensionView:
-        """Stop starting new tasks in a scope.
-
-        Args:
-            scope: One of `workflow`, `class`, `kind`, `owner`, `project`, `limit`, `site` and `worker`.
-            name: The name of the workflow, class or other object to pause.
-            reason: The reason to record.
-
-        Raises:
-            NotFoundError: If there is no such object.
-        """
-        return await self._suspend(scope, name, reason, None)
-
-    async def resume_all(self, scope: str, name: str) -> SuspensionView:
-        """End a pause that `pause_all` started.
-
-        Raises:
-            NotFoundError: If there is no such pause.
-        """
-        return await self._delete(SuspensionView, build_path("suspensions", scope, name))
-
     async def list_scaling_groups(self) -> list[ScalingGroupView]:
         """List the scaling groups that autoscalers manage."""
         return await self._get(list[ScalingGroupView], "/scaling-groups")
 
-    async def list_dead_letters(
-        self, *, limit: int = 100, reason: str | None = None, before: int | None = None
-    ) -> list[DeadLetterView]:
-        """List dead letters, which are messages that could not be processed, newest first.
-
-        Args:
-            limit: The maximum number of dead letters.
-            reason: List only those with this reason.
-            before: List only those with an ID lower than this.
-        """
-        return await self._get(list[DeadLetterView], "/dead-letters", limit=limit, reason=reason, before=before)
-
     async def list_dead_letter_reasons(self, *, limit: int = 100) -> list[DeadLetterReasonView]:
         """Count the dead letters for each of the `limit` most frequent reasons."""
         return await self._get(list[DeadLetterReasonView], "/dead-letters/reasons", limit=limit)
-
-    async def get_dead_letter(self, dead_letter_id: int) -> DeadLetterDetailView:
-        """Return a dead letter with its headers and body."""
-        return await self._get(DeadLetterDetailView, build_path("dead-letters", dead_letter_id))
-
-    async def replay_dead_letter(self, dead_letter_id: int) -> DeadLetterView:
-        """Publish a dead letter to the broker again."""
-        return await self._post(DeadLetterView, build_path("dead-letters", dead_letter_id, "replay"), idempotent=False)
-
-    async def delete_dead_letter(self, dead_letter_id: int) -> DeadLetterView:
-        """Delete a dead letter permanently."""
-        return await self._delete(DeadLetterView, build_path("dead-letters", dead_letter_id))
 
     async def list_audit_events(
         self,
@@ -418,10 +214,3 @@ class AdminApi(CodePackageApi):
             NotFoundError: If the owner has no address.
         """
         return await self._delete(EmailAddressView, build_path("email-addresses", owner))
-
-    async def _suspend(
-        self, scope: str, name: str, reason: str, by: str | None, **times: datetime | None
-    ) -> SuspensionView:
-        given = {field: time.isoformat() for field, time in times.items() if time is not None}
-        body = {"by": by or self._owner, "reason": reason, **given}
-        return await self._put(SuspensionView, build_path("suspensions", scope, name), body)

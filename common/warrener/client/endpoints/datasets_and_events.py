@@ -8,19 +8,13 @@ from typing import Any, Literal
 
 from warrener.api.datasets_and_events import (
     AffectedCountResponse,
-    ApplyEventSourcesResponse,
-    CircuitBreakerView,
-    ConsumerType,
     DatasetDetailView,
     DatasetVersionView,
     DatasetView,
-    EventConsumerView,
-    EventDeliveryView,
     ResultCacheEntryView,
     ResultCacheStatsView,
     StoredEventsResponse,
     SubscriptionEventPage,
-    SubscriptionView,
     TaskCallbackResponse,
 )
 from warrener.client.endpoints.base import ClientApiBase
@@ -143,99 +137,6 @@ class DatasetAndEventApi(ClientApiBase):
             TaskCallbackResponse, build_path("callbacks", token), {"output": output, "error": error}
         )
 
-    async def apply_sources(
-        self, file: Mapping[str, Json], *, project: str | None = None, dry_run: bool = False
-    ) -> ApplyEventSourcesResponse:
-        """Create or update the event sources that a file defines. With `dry_run`, only report the changes.
-
-        Raises:
-            InvalidWorkflowError: If the file is invalid.
-        """
-        body = {"by": self._owner, "file": dict(file), "dry_run": dry_run}
-        return await self._post(ApplyEventSourcesResponse, "/sources", body, project=project)
-
-    async def remove_source(self, source: str, *, project: str | None = None) -> AffectedCountResponse:
-        """Remove an event source.
-
-        Raises:
-            NotFoundError: If there is no such source.
-            ConflictError: If the source still has unprocessed events.
-        """
-        return await self._post(AffectedCountResponse, build_path("sources", source, "remove"), {}, project=project)
-
-    async def list_consumers(
-        self, consumer_type: ConsumerType, *, project: str | None = None, after: str = ""
-    ) -> list[EventConsumerView]:
-        """List up to 200 triggers or event sources of a project, starting after the name `after`."""
-        return await self._get(
-            list[EventConsumerView], build_path("consumers", consumer_type), project=project, after=after
-        )
-
-    async def list_deliveries(
-        self, /, consumer_type: ConsumerType, name: str, *, project: str | None = None, **extra: Any
-    ) -> list[EventDeliveryView]:
-        """Return the latest deliveries to a trigger or an event source, with their outcomes.
-
-        `extra` may contain the query parameters `outcome`, `before` and `limit`.
-
-        Raises:
-            NotFoundError: If there is no such trigger or source.
-        """
-        path = build_path("consumers", consumer_type, name, "deliveries")
-        return await self._get(list[EventDeliveryView], path, project=project, **extra)
-
-    async def pause_consumer(
-        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
-    ) -> AffectedCountResponse:
-        """Stop a trigger or an event source from processing events. It keeps its position, so none is skipped.
-
-        Raises:
-            NotFoundError: If there is no such trigger or source.
-        """
-        path = build_path("consumers", consumer_type, name, "pause")
-        return await self._post(AffectedCountResponse, path, {"by": self._owner}, project=project)
-
-    async def resume_consumer(
-        self, consumer_type: ConsumerType, name: str, *, project: str | None = None
-    ) -> AffectedCountResponse:
-        """Let a paused trigger or event source continue with the first event that it has not processed.
-
-        Raises:
-            NotFoundError: If there is no such trigger or source.
-        """
-        path = build_path("consumers", consumer_type, name, "resume")
-        return await self._post(AffectedCountResponse, path, {"by": self._owner}, project=project)
-
-    async def replay_deliveries(
-        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
-    ) -> AffectedCountResponse:
-        """Process the dead letters of a trigger or source again, with its current rule.
-
-        `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
-
-        Raises:
-            NotFoundError: If there is no such trigger or source.
-        """
-        path = build_path("consumers", consumer_type, name, "replay")
-        return await self._post(
-            AffectedCountResponse, path, {"by": self._owner, "offsets": [*offsets]}, project=project
-        )
-
-    async def discard_deliveries(
-        self, consumer_type: ConsumerType, name: str, *, offsets: Iterable[int] = (), project: str | None = None
-    ) -> AffectedCountResponse:
-        """Discard the dead letters of a trigger or source.
-
-        `offsets` selects the dead letters. Without offsets, the first 10,000 are selected.
-
-        Raises:
-            NotFoundError: If there is no such trigger or source.
-        """
-        path = build_path("consumers", consumer_type, name, "discard")
-        return await self._post(
-            AffectedCountResponse, path, {"by": self._owner, "offsets": [*offsets]}, project=project
-        )
-
     async def get_cache_stats(self, *, project: str | None = None) -> ResultCacheStatsView:
         """Return the statistics of a project's result cache."""
         return await self._get(ResultCacheStatsView, "/cache", project=project)
@@ -247,38 +148,6 @@ class DatasetAndEventApi(ClientApiBase):
     async def invalidate_cache(self, /, *, project: str | None = None, **filters: Any) -> AffectedCountResponse:
         """Delete the cached results that match all `filters`, which are the fields of `InvalidateCacheRequest`."""
         return await self._post(AffectedCountResponse, "/cache/invalidations", filters, project=project)
-
-    async def list_circuits(self) -> list[CircuitBreakerView]:
-        """List the circuit breakers that are open or have recorded failures."""
-        return await self._get(list[CircuitBreakerView], "/circuits")
-
-    async def open_circuit(self, name: str, *, reason: str = "") -> AffectedCountResponse:
-        """Open a circuit breaker, whose name is `target:NAME`, `external:NAME` or `host:NAME`."""
-        body = {"by": self._owner, "reason": reason}
-        return await self._post(AffectedCountResponse, build_path("circuits", name, "open"), body)
-
-    async def close_circuit(self, name: str) -> AffectedCountResponse:
-        """Close a circuit breaker."""
-        return await self._post(AffectedCountResponse, build_path("circuits", name, "close"), {"by": self._owner})
-
-    async def subscribe(self, /, name: str, *, project: str | None = None, **rule: Any) -> SubscriptionView:
-        """Create a subscription, which records matching events from now on and keeps each for one day.
-
-        `rule` holds the fields of `SubscriptionRequest`, which filter the events and say where to push them.
-        """
-        return await self._post(SubscriptionView, build_path("subscriptions", name), rule, project=project)
-
-    async def unsubscribe(self, name: str, *, project: str | None = None) -> AffectedCountResponse:
-        """Delete a subscription.
-
-        Raises:
-            NotFoundError: If there is no such subscription.
-        """
-        return await self._post(AffectedCountResponse, build_path("subscriptions", name, "remove"), {}, project=project)
-
-    async def list_subscriptions(self, *, project: str | None = None) -> list[SubscriptionView]:
-        """List a project's subscriptions."""
-        return await self._get(list[SubscriptionView], "/subscriptions", project=project)
 
     async def poll_events(
         self, subscription: str, *, after: int | None = None, wait_s: float = 0, project: str | None = None

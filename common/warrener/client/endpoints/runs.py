@@ -416,14 +416,6 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         return await self._send_command("approve", run, reason, task=task, rejected=rejected, answer=dict(answer or {}))
 
-    async def pause(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Pause a run. No new tasks start, and running tasks continue."""
-        return await self._send_command("pause", run, reason)
-
-    async def resume(self, run: str, *, reason: str = "") -> RunCommandResponse:
-        """Resume a paused run."""
-        return await self._send_command("resume", run, reason)
-
     async def throttle(self, run: str, max_parallel: int, *, reason: str = "") -> RunCommandResponse:
         """Change how many of a run's tasks may be active at once. Tasks that are already active continue.
 

@@ -19,7 +19,7 @@ from warrener.api.schedules import (
 from warrener.api.workflows import WorkflowDetailView, WorkflowPage
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.code_packages import CodePackageApi
-from warrener.client.requests import as_dict, build_path, load_definition
+from warrener.client.requests import HttpRequest, as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class ScheduleApi(CodePackageApi):
         self._connection.expect_workflow()
         workflow = await self._prepare_python(workflow, project, upload=not extra.get("dry_run"))
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
-        response = await self._post(DeployResponse, "/schedules", body, project=project)
+        response = await self._post(DeployResponse, "/deployments", body, project=project)
         warn_of_undeliverable(response.warnings)
         return response
 
@@ -54,14 +54,14 @@ class ScheduleApi(CodePackageApi):
         Raises:
             NotFoundError: If the workflow is not deployed.
         """
-        path = build_path("schedules", workflow, "remove")
-        return await self._post(ScheduleView, path, {"by": self._owner}, project=project)
+        path = build_path("deployments", workflow)
+        return await self._send(ScheduleView, HttpRequest("DELETE", path, {"by": self._owner, "project": project}))
 
     async def list_schedules(
         self, *, project: str | None = None, after: str = "", limit: int = MAX_PAGE_SIZE
     ) -> list[ScheduleView]:
         """List deployed workflows, sorted by name and starting after the name `after`."""
-        return await self._get(list[ScheduleView], "/schedules", project=project, after=after, limit=limit)
+        return await self._get(list[ScheduleView], "/deployments", project=project, after=after, limit=limit)
 
     async def get_schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetailView:
         """Return a deployed workflow with its next `count` scheduled times.
@@ -69,44 +69,7 @@ class ScheduleApi(CodePackageApi):
         Raises:
             NotFoundError: If the workflow is not deployed.
         """
-        return await self._get(ScheduleDetailView, build_path("schedules", workflow), project=project, count=count)
-
-    async def pause_schedule(self, workflow: str, *, project: str | None = None, reason: str = "") -> ScheduleView:
-        """Pause a workflow's schedule, so that it starts no more runs. Its backfills continue.
-
-        Raises:
-            NotFoundError: If the workflow is not deployed.
-            ConflictError: If the workflow has no schedule.
-        """
-        path = build_path("schedules", workflow, "pause")
-        return await self._post(ScheduleView, path, {"by": self._owner, "reason": reason}, project=project)
-
-    async def resume_schedule(self, workflow: str, *, project: str | None = None) -> ScheduleView:
-        """Resume a paused schedule. Its `misfire` policy determines what happens to the times that it missed.
-
-        Raises:
-            NotFoundError: If the workflow is not deployed.
-        """
-        path = build_path("schedules", workflow, "resume")
-        return await self._post(ScheduleView, path, {"by": self._owner}, project=project)
-
-    async def pause_schedules(self, label: str, *, project: str | None = None, reason: str = "") -> list[ScheduleView]:
-        """Pause all schedules that have a label, in one operation.
-
-        Raises:
-            NotFoundError: If no schedule has this label.
-        """
-        path = build_path("schedule-labels", label, "pause")
-        return await self._post(list[ScheduleView], path, {"by": self._owner, "reason": reason}, project=project)
-
-    async def resume_schedules(self, label: str, *, project: str | None = None) -> list[ScheduleView]:
-        """Resume all schedules that have a label, in one operation.
-
-        Raises:
-            NotFoundError: If no schedule has this label.
-        """
-        path = build_path("schedule-labels", label, "resume")
-        return await self._post(list[ScheduleView], path, {"by": self._owner}, project=project)
+        return await self._get(ScheduleDetailView, build_path("deployments", workflow), project=project, count=count)
 
     async def trigger(
         self,
@@ -128,7 +91,7 @@ class ScheduleApi(CodePackageApi):
             NotFoundError: If the workflow is not deployed. This method can also raise the same errors as `submit`.
         """
         body = {"by": self._owner, "params": as_dict("params", params), "key": key or token_hex(10)}
-        return await self._post(SubmittedRun, build_path("schedules", workflow, "trigger"), body, project=project)
+        return await self._post(SubmittedRun, build_path("deployments", workflow, "trigger"), body, project=project)
 
     async def list_workflows(
         self, *, project: str | None = None, search: str = "", after: str = "", limit: int = 50
@@ -196,7 +159,7 @@ class ScheduleApi(CodePackageApi):
         Raises:
             NotFoundError: If the workflow is unknown.
         """
-        path = build_path("schedules", workflow, "occurrences")
+        path = build_path("deployments", workflow, "occurrences")
         return await self._get(
             ScheduleOccurrencePage, path, project=project, before=before and before.isoformat(), limit=limit
         )
@@ -220,7 +183,7 @@ class ScheduleApi(CodePackageApi):
         """
         # The client chooses the ID, so that retries are safe.
         body = {"by": self._owner, "id": token_hex(6), "from": str(start), "to": str(end), **extra}
-        return await self._post(BackfillView, build_path("schedules", workflow, "backfills"), body, project=project)
+        return await self._post(BackfillView, build_path("deployments", workflow, "backfills"), body, project=project)
 
     async def get_backfill(self, backfill: str) -> BackfillView:
         """Return the progress of a backfill.
@@ -229,24 +192,6 @@ class ScheduleApi(CodePackageApi):
             NotFoundError: If there is no such backfill.
         """
         return await self._get(BackfillView, build_path("backfills", backfill))
-
-    async def pause_backfill(self, backfill: str) -> BackfillView:
-        """Pause a backfill. The runs that it has already started continue.
-
-        Raises:
-            NotFoundError: If there is no such backfill.
-            ConflictError: If the backfill has already ended.
-        """
-        return await self._post(BackfillView, build_path("backfills", backfill, "pause"))
-
-    async def resume_backfill(self, backfill: str) -> BackfillView:
-        """Resume a paused backfill.
-
-        Raises:
-            NotFoundError: If there is no such backfill.
-            ConflictError: If the backfill has already ended.
-        """
-        return await self._post(BackfillView, build_path("backfills", backfill, "resume"))
 
     async def cancel_backfill(self, backfill: str) -> BackfillView:
         """Cancel a backfill. The runs that it has already started continue.

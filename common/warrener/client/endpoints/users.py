@@ -71,7 +71,9 @@ class UserApi(ClientApiBase):
         from warrener.api.users import TokenView
 
         if is_api_token(token_id):  # Paths appear in logs.
-            raise InvalidRequestError("give the token's ID instead of its secret; `warrener tokens list` shows the IDs")
+            raise InvalidRequestError(
+                "give the token's ID instead of its secret; `warrener auth tokens list` shows the IDs"
+            )
         return await self._delete(TokenView, build_path("tokens", token_id))
 
     async def list_projects(self) -> list[ProjectView]:

@@ -86,7 +86,7 @@ class WorkerInbox:
             return ""
         return self._instance.broker.get_error() or (
             "no scheduler has declared this worker's queues; check that a scheduler is running, and that "
-            f"`warrener pools list` shows the broker user {self._instance.broker.user} "
+            f"`warrener admin pools list` shows the broker user {self._instance.broker.user} "
             f"for the pool {self._identity.pool}"
         )
 

@@ -32,7 +32,7 @@ _MISPLACED_FIELD_MESSAGES = {
             for name in ("concurrency", "schedule", "datasets")
         },
         "job": "unknown field 'job'; write shell or argv, and the other fields of the job, directly on the task",
-        "setup": "can be set only in the targets file; see `warrener admin targets`",
+        "setup": "can be set only in the targets file; see `warrener admin get targets`",
         "notice": "cannot be set; use description",
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",

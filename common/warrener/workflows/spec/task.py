@@ -184,7 +184,7 @@ class TaskDefaultsSpec(SpecModel):
     on_site_lost: OnSiteLost = "wait"
     """Whether the task waits or fails if its run's site becomes unavailable."""
     limits: LimitList = ()
-    """Named concurrency limits that all runs share. Set their values with `warrener admin limits set`."""
+    """Named concurrency limits that all runs share. Set their values with `warrener admin set limit/NAME`."""
     task_class: ClassName = ""
     """The task class, such as `urgent` or `batch`. It provides defaults for fields that are not set."""
     requires: RequirementList = ()

@@ -618,7 +618,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """
 
     application: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
-    """An application from the targets file, instead of a command. See `warrener admin targets list`."""
+    """An application from the targets file, instead of a command. See `warrener admin get targets`."""
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
     """The arguments for `application`."""
     function: Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX, max_length=512)] | None = None

@@ -25,11 +25,13 @@ Run this on the host of the failing service, with the same environment variables
 _GROUP_EPILOG = """
 [bold]Examples[/bold]
   warrener admin doctor
-  warrener admin limits set licence 5
+  warrener admin apply site.yaml
+  warrener admin get limits
+  warrener admin set limit/licence 5
   warrener admin backup /backups/monday
 """
 
-admin = create_group("Operate the installation: doctor, alerts, limits, backups, ...", _GROUP_EPILOG, has_default=False)
+admin = create_group("Operate the installation: targets, limits, users, backups, ...", _GROUP_EPILOG, has_default=False)
 
 
 @admin.command(epilog=_DOCTOR_EPILOG)

@@ -129,26 +129,6 @@ def watch(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
 
 
 @backfills.command()
-def pause(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
-    """Stop a backfill from starting runs until it is resumed.
-
-    Example: warrener workflows backfills pause BACKFILL
-    """
-    with open_client() as client:
-        _print_progress(client.pause_backfill(name), as_json=as_json)
-
-
-@backfills.command()
-def resume(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
-    """Resume a paused backfill.
-
-    Example: warrener workflows backfills resume BACKFILL
-    """
-    with open_client() as client:
-        _print_progress(client.resume_backfill(name), as_json=as_json)
-
-
-@backfills.command()
 def cancel(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
     """Cancel a backfill. Runs that it has already started continue.
 

@@ -1,4 +1,4 @@
-"""`warrener config`: show this host's settings, and override settings in all running services."""
+"""`warrener config`: show this host's settings."""
 
 from __future__ import annotations
 
@@ -12,11 +12,8 @@ from warrener.config.config_file import Configuration, load_configuration
 from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
-    format_age,
     print_json,
     print_line,
-    print_list,
-    print_result,
     print_table,
 )
 from warrener_services.cli.local_settings import read_settings
@@ -36,9 +33,9 @@ _SETTINGS_EPILOG = """
 
 _EPILOG = """
 [bold]Examples[/bold]
-  warrener config                  # the settings on this host
-  warrener config set log debug    # override it in running services
-  warrener config unset log
+  warrener config                       # the settings on this host
+  warrener admin set setting/log debug  # override it in running services
+  warrener admin delete setting/log
 
 [bold]Settings are environment variables, or keys of warrener.toml. The main ones are[/bold]
   WARRENER_STATE                     the directory for all local state
@@ -49,7 +46,7 @@ _EPILOG = """
 Most settings are read only at startup. `warrener config show NAME` says whether a setting can be overridden.
 """
 
-config = create_group("Show settings, and override them in running services.", _EPILOG)
+config = create_group("Show the settings on this host.", _EPILOG)
 
 
 @config.command("show", epilog=_SETTINGS_EPILOG)
@@ -101,7 +98,7 @@ def _print_settings(settings: Settings, *, as_json: bool) -> None:
         print_table(("SETTING", "VALUE", "SOURCE"), rows)
         print_line()
     print_line("Set a value in warrener.toml, or with WARRENER_<NAME>. `warrener config show NAME` explains a setting.")
-    print_line("Overrides (`warrener config list`) take precedence over these values.")
+    print_line("Overrides (`warrener admin get settings`) take precedence over these values.")
 
 
 def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
@@ -132,22 +129,22 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     print_line(get_descriptions()[name])
     print_line(f"Default: {default or 'not set'}." + "".join(f" {preset}: {text}." for preset, text in presets.items()))
     if name in DYNAMIC_SETTINGS:
-        print_line(f"To change it without a restart: warrener config set {name} VALUE")
+        print_line(f"To change it without a restart: warrener admin set setting/{name} VALUE")
         if (configured := _fetch_dynamic_value(name)) is None:
-            print_line("An override (`warrener config list`) takes precedence over this value.")
+            print_line("An override (`warrener admin get settings`) takes precedence over this value.")
         else:
             print_line(f"Running services use the override {configured} instead.")
 
 
 def _fetch_dynamic_value(name: str) -> str | None:
-    """Return the value that `warrener config set` gave a setting, or `None` if it has none or the gateway is down."""
+    """Return the override of a setting, or `None` if it has none or the gateway is down."""
     from warrener.config.dynamic import DYNAMIC_SETTINGS
 
     if name not in DYNAMIC_SETTINGS:
         return None
     try:
         with open_client(overload_timeout_s=0) as client:
-            return next((item.value for item in client.list_config() if item.name == name), None)
+            return next((item.value for item in client.get("settings") if item.name == name), None)
     except WarrenerError:
         return None
 
@@ -167,56 +164,3 @@ def _get_setting_source(settings: Settings, name: str, configuration: Configurat
     if name == "state" and name in settings.model_fields_set:
         return "the project"
     return f"preset {settings.preset}" if name in PRESETS[settings.preset] else "default"
-
-
-SettingArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of a setting, e.g. log.")]
-
-
-@config.command("list")
-def list_configured(*, as_json: JsonOption = False) -> None:
-    """List the overrides that apply to all services.
-
-    Example: warrener config list
-    """
-    with open_client() as client:
-        found = client.list_config()
-    rows = [(item.name, item.value, str(item.version), format_age(item.at)) for item in found]
-    print_list(
-        found,
-        ("NAME", "VALUE", "VERSION", "CHANGED"),
-        rows,
-        right=("VERSION",),
-        empty="No overrides are set. Each service uses its own settings.",
-        as_json=as_json,
-    )
-
-
-@config.command("set")
-def set_value(
-    name: SettingArgument, value: Annotated[str, typer.Argument(metavar="VALUE")], *, as_json: JsonOption = False
-) -> None:
-    """Override a setting in all services, without a restart.
-
-    Example: warrener config set log debug
-    """
-    with open_client() as client:
-        done = client.set_config(name.lower(), value)
-    print_result(
-        done,
-        (
-            f"{done.name} is {done.value}, version {done.version}. "
-            "`warrener up` and services with a Serf agent apply it within seconds."
-        ),
-        as_json=as_json,
-    )
-
-
-@config.command("unset")
-def unset(name: SettingArgument, *, as_json: JsonOption = False) -> None:
-    """Remove an override, so that each service uses its own value again.
-
-    Example: warrener config unset log
-    """
-    with open_client() as client:
-        done = client.unset_config(name.lower())
-    print_result(done, f"{done.name} is no longer overridden, version {done.version}.", as_json=as_json)

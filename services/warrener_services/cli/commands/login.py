@@ -1,4 +1,4 @@
-"""`warrener login` and `warrener logout`: store and delete the API token for a gateway."""
+"""`warrener auth login` and `warrener auth logout`: store and delete the API token for a gateway."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 
 _LOGIN_EPILOG = """
 [bold]Examples[/bold]
-  warrener login
-  warrener login https://warrener.example.org
-  warrener login --with-token < token.txt
+  warrener auth login
+  warrener auth login https://warrener.example.org
+  warrener auth login --with-token < token.txt
 """
 _LOGOUT_EPILOG = """
 [bold]Examples[/bold]
-  warrener logout
-  warrener logout https://warrener.example.org
+  warrener auth logout
+  warrener auth logout https://warrener.example.org
 """
 
 GatewayArgument = Annotated[
@@ -60,7 +60,7 @@ def login(
     if not gateway and any(map(configuration.is_untrusted, ("gateway", "listen"))):
         raise InvalidSettingsError(  # A cloned project could otherwise collect what the user pastes.
             "only this project's warrener.toml names the gateway. If you trust that server, run: "
-            f"warrener login {shlex.quote(address.display_name)}"
+            f"warrener auth login {shlex.quote(address.display_name)}"
         )
     credential = _read_token() if with_token else _log_in_interactively(address, opens_browser=not no_browser)
     try:

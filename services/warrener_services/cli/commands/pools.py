@@ -1,4 +1,4 @@
-"""`warrener pools`: add, list, update, rotate and revoke worker pools."""
+"""`warrener admin pools`: add, list, update, rotate and revoke worker pools."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ _EPILOG = """\
 The workers of a pool share one broker user, and receive only the work of the pool's projects.
 
 [bold]Examples[/bold]
-  warrener pools add lab --project genomics > lab.json
-  warrener pools revoke lab
+  warrener admin pools add lab --project genomics > lab.json
+  warrener admin pools revoke lab
 """
 _PoolArgument = Annotated[str, typer.Argument(metavar="POOL", help="The name of the pool.")]
 _ProjectsOption = Annotated[
@@ -49,7 +49,7 @@ pools = create_group("Manage worker pools and their broker users.", _EPILOG)
 def list_pools(*, as_json: JsonOption = False) -> None:
     """List the worker pools.
 
-    Example: warrener pools list
+    Example: warrener admin pools list
     """
     with open_client() as client:
         found = client.list_pools()
@@ -84,7 +84,7 @@ def add(
 
     The workers' broker URL, with its password, is printed once to stderr.
 
-    Example: warrener pools add lab --project genomics > lab.json
+    Example: warrener admin pools add lab --project genomics > lab.json
     """
     served = _parse_projects(projects, all_projects=all_projects)
     if served is None:
@@ -110,11 +110,11 @@ def update(
 
     A project that no pool lists any more returns to the pool `default`, unless that has its own list.
 
-    Example: warrener pools update lab --project genomics --project imaging
+    Example: warrener admin pools update lab --project genomics --project imaging
     """
     served = _parse_projects(projects, all_projects=all_projects, no_projects=no_projects)
     if served is None and require_containers is None:
-        raise InvalidRequestError("nothing to change; see `warrener pools update --help`")
+        raise InvalidRequestError("nothing to change; see `warrener admin pools update --help`")
     with open_client() as client:
         pool = client.update_pool(name, projects=served, requires_containers=require_containers)
     verb = "is revoked, and lists" if pool.revoked_at else "serves"
@@ -135,7 +135,7 @@ def rotate(
 
     The previous user stays valid until you run this command with --finish.
 
-    Example: warrener pools rotate lab > lab.json
+    Example: warrener admin pools rotate lab > lab.json
     """
     address = None if finish else parse_broker_address(broker)
     with open_client() as client:
@@ -145,7 +145,7 @@ def rotate(
         return
     print_stderr(f"The pool {name} now also accepts the broker user {pool.users[0]}.")
     _print_new_user(pool, address, "Restart")
-    print_stderr(f"3. When all of them have restarted, run:\n     warrener pools rotate {name} --finish")
+    print_stderr(f"3. When all of them have restarted, run:\n     warrener admin pools rotate {name} --finish")
 
 
 @pools.command()
@@ -154,7 +154,7 @@ def revoke(name: _PoolArgument, *, as_json: JsonOption = False) -> None:
 
     Its tasks move to other pools that serve their projects, or else wait.
 
-    Example: warrener pools revoke lab
+    Example: warrener admin pools revoke lab
     """
     with open_client() as client:
         pool = client.revoke_pool(name)

@@ -1,4 +1,4 @@
-"""`warrener report`: write a run's report as one HTML file."""
+"""`warrener runs report`: write a run's report as one HTML file."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ _UNFAILED_TRANSITIONS = (
 )
 _EPILOG = """
 [bold]Examples[/bold]
-  warrener report last
-  warrener report k7f2 -o nightly.html
+  warrener runs report last
+  warrener runs report k7f2 -o nightly.html
 
 The file has the run's parameters, failures, graph, timeline and resource use. It opens in any browser, without a \
 server or a network.

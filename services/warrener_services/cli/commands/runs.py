@@ -84,12 +84,12 @@ _GROUP_EPILOG = """
 [bold]Examples[/bold]
   warrener runs                    # short for `warrener runs list`
   warrener runs --failed --since 24h
-  warrener runs pause last
+  warrener runs report last
 
 See also the top-level commands run, status, why, cancel and rerun.
 """
 
-runs_group = create_group("List runs, and pause, resume or update them.", _GROUP_EPILOG)
+runs_group = create_group("List and update runs; get their files and reports.", _GROUP_EPILOG)
 
 
 @runs_group.command("list", epilog=_RUNS_EPILOG)
@@ -182,25 +182,6 @@ def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:
     return found
 
 
-_PAUSE_SCOPES = ("workflow", "class", "kind", "owner", "project", "limit", "site", "target", "host", "worker")
-RunOrScopeArgument = Annotated[
-    str,
-    typer.Argument(
-        metavar="RUN",
-        help="A run ID, a unique prefix of one, or `last`. Or SCOPE=NAME, "
-        f"where SCOPE is one of {', '.join(_PAUSE_SCOPES)}.",
-    ),
-]
-
-_PAUSE_EPILOG = """
-[bold]Examples[/bold]
-  warrener runs pause k7f2 --reason "the disk is full"
-  warrener runs pause class=batch
-
-Running tasks continue, and deadlines still apply.
-"""
-
-
 _UPDATE_EPILOG = """
 [bold]Examples[/bold]
   warrener runs update k7f2 --priority 9
@@ -209,42 +190,6 @@ _UPDATE_EPILOG = """
 
 Tasks that have started are not affected. To run them again with changes, use `warrener rerun RUN --with FILE`.
 """
-
-
-@runs_group.command(epilog=_PAUSE_EPILOG)
-def pause(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
-    """Stop starting new tasks for a run, or for a class, owner or other scope."""
-    if "=" in run:
-        _pause_or_resume_scope(run, reason, as_json=as_json)
-        return
-    message = "{} is paused. To resume it: warrener runs resume {}"
-    send_run_command(lambda client: client.pause(run, reason=reason), message, as_json=as_json)
-
-
-@runs_group.command()
-def resume(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
-    """Resume a paused run, class, owner or other scope.
-
-    Example: warrener runs resume k7f2
-    """
-    if "=" in run:
-        _pause_or_resume_scope(run, None, as_json=as_json)
-        return
-    message = "{} is resumed. To follow it: warrener status {} --watch"
-    send_run_command(lambda client: client.resume(run, reason=reason), message, as_json=as_json)
-
-
-def _pause_or_resume_scope(selector: str, reason: str | None, *, as_json: bool) -> None:
-    """Pause all tasks that match a selector such as `class=batch`, or resume them if `reason` is `None`."""
-    scope, _, name = selector.partition("=")
-    if scope not in _PAUSE_SCOPES:
-        raise InvalidRequestError(
-            f"{selector[:40]!r} cannot be paused; the scope before = must be one of {', '.join(_PAUSE_SCOPES)}"
-        )
-    with open_client() as client:
-        done = client.resume_all(scope, name) if reason is None else client.pause_all(scope, name, reason=reason)
-    message = "is resumed" if reason is None else f"is paused until `warrener runs resume {selector}`"
-    print_result(done, f"The {scope} {name} {message}.", as_json=as_json)
 
 
 @runs_group.command(epilog=_UPDATE_EPILOG)

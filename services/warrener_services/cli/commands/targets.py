@@ -1,14 +1,13 @@
-"""`warrener admin targets`: define, check and pause the targets on which jobs run."""
+"""`warrener admin targets`: check, clean and log in to the targets on which jobs run."""
 
 from __future__ import annotations
 
 import signal
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.commands.clean import (
     DryRunOption,
@@ -19,21 +18,10 @@ from warrener_services.cli.commands.clean import (
     clean_site,
     parse_retention,
 )
-from warrener_services.cli.formatting.terminal import (
-    format_age,
-    print_json,
-    print_line,
-    print_result,
-    print_stderr,
-    print_table,
-)
 from warrener_services.cli.local_settings import read_settings
 from warrener_services.cli.options import (
     JsonOption,
-    PreviewChangesOption,
     ProfileOption,
-    PublicReasonOption,
-    open_client,
     parse_duration_option,
     select_profile,
 )
@@ -42,10 +30,10 @@ if TYPE_CHECKING:
     from warrener.config.settings import Settings
 
 _EPILOG = """
-[bold]Examples[/bold]
-  warrener admin targets apply targets.yaml
-  warrener admin targets show hpc
-  warrener admin targets pause hpc --reason "new disks"
+[bold]Define, show and pause targets[/bold]
+  warrener admin apply targets.yaml
+  warrener admin get target/hpc
+  warrener pause target/hpc --reason "new disks"
 
 [bold]On a worker's host, with the worker's settings[/bold]
   warrener admin targets trust
@@ -55,118 +43,15 @@ _EPILOG = """
 Workflows refer to the entries of the targets file: [bold]{application: gromacs, target: hpc}[/bold].
 """
 
-targets = create_group("Manage the machines and clusters that run jobs.", _EPILOG)
+targets = create_group(
+    "Check, clean and log in to the machines and clusters that run jobs.", _EPILOG, has_default=False
+)
 
 
-TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `local` for jobs without a target.")]
 OwnTargetArgument = Annotated[
     str | None,
     typer.Argument(metavar="NAME", help="A name, or a URL as for --target. Default: the target in the settings."),
 ]
-
-
-@targets.command("list")
-def list_targets(*, as_json: JsonOption = False) -> None:
-    """List the targets, with their maximum resources and options.
-
-    Example: warrener admin targets list
-    """
-    with open_client() as client:
-        found = client.get_targets()
-    if as_json:
-        print_json(found)
-        return
-    if not found.targets:
-        print_line(
-            "No targets are defined, so jobs may use any target name. Define them with `warrener admin targets apply`."
-        )
-    else:
-        rows = [
-            (
-                target.name,
-                ", ".join(f"{resource} {maximum}" for resource, maximum in target.max.items()),
-                "; ".join(f"{option} {', '.join(values)}" for option, values in target.options.items()),
-                ", ".join(target.applications),
-            )
-            for target in found.targets
-        ]
-        print_table(("TARGET", "MAX", "OPTIONS", "APPLICATIONS"), rows)
-        print_stderr(f"version {found.version}, by {found.by} {format_age(found.at)}")
-    for name in (target.name for target in found.targets if target.account_count):
-        print_line(f"{name} has an account for each owner; `warrener admin targets show {name}` lists them")
-    for name, reason in found.paused.items():
-        print_line(f"{name} is paused {reason}")
-
-
-@targets.command("apply")
-def apply(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The targets file (YAML).")],
-    *,
-    dry_run: PreviewChangesOption = False,
-    as_json: JsonOption = False,
-) -> None:
-    """Validate a targets file and replace the current one with it.
-
-    Example: warrener admin targets apply targets.yaml --dry-run
-    """
-    from warrener.workflows.loader import load_config_file
-    from warrener.workflows.targets_config import parse_targets_config
-    from warrener_services.cli.apply_admin_file import apply_admin_file
-
-    desired = load_config_file(file, parse_targets_config)
-    with open_client() as client:
-        apply_admin_file(desired, client.get_targets(), None if dry_run else client.apply_targets, as_json=as_json)
-
-
-@targets.command("show")
-def show(name: TargetArgument, *, as_json: JsonOption = False) -> None:
-    """Show the definition of a target and its applications.
-
-    Example: warrener admin targets show hpc
-    """
-    import yaml
-
-    from warrener.core.validation_messages import format_name, suggest_name
-
-    with open_client() as client:
-        found = client.get_targets()
-    file, names = found.file, [target.name for target in found.targets]
-    if name not in names:
-        raise NotFoundError(f"there is no target {format_name(name)!r}{suggest_name(name, names)}")
-    applications = {
-        application: places[name] for application, places in file.get("applications", {}).items() if name in places
-    }
-    description = {"target": name, **file.get("targets", {}).get(name, {}), "applications": applications}
-    print_result(
-        description, yaml.safe_dump(description, sort_keys=False, allow_unicode=True).rstrip(), as_json=as_json
-    )
-
-
-@targets.command("pause")
-def pause(
-    name: TargetArgument,
-    *,
-    reason: PublicReasonOption = "",
-    as_json: JsonOption = False,
-) -> None:
-    """Stop sending jobs to a target. Running jobs continue.
-
-    Example: warrener admin targets pause hpc --reason "new disks"
-    """
-    with open_client() as client:
-        done = client.pause_target(name, reason=reason)
-    print_result(done, f"Target {name} is paused. To resume it: warrener admin targets resume {name}", as_json=as_json)
-
-
-@targets.command("resume")
-def resume(name: TargetArgument, *, as_json: JsonOption = False) -> None:
-    """Resume sending jobs to a paused target.
-
-    Example: warrener admin targets resume hpc
-    """
-    with open_client() as client:
-        done = client.resume_target(name)
-    print_result(done, f"Target {name} is resumed.", as_json=as_json)
 
 
 @targets.command("trust")

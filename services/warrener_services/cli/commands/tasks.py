@@ -1,4 +1,4 @@
-"""`warrener tasks`, `warrener stats` and `warrener logs`."""
+"""`warrener tasks`, `warrener workflows stats` and `warrener logs`."""
 
 from __future__ import annotations
 
@@ -131,8 +131,8 @@ def _list_all_tasks(states: Sequence[str], workflow: str | None, limit: int, *, 
 
 _STATS_EPILOG = """
 [bold]Examples[/bold]
-  warrener stats daily-sales
-  warrener stats --since 7d --json
+  warrener workflows stats daily-sales
+  warrener workflows stats --since 7d --json
 
 P50, P95 and MAX are the run times of tasks that succeeded without the cache. QUEUE P50 is the median wait for a \
 worker. Each item of a map counts once.

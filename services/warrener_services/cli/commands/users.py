@@ -1,4 +1,4 @@
-"""`warrener whoami`, `warrener tokens`, `warrener projects` and `warrener admin users`."""
+"""`warrener auth`, `warrener admin projects` and `warrener admin users`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.users import BUILT_IN_USER, DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, is_user_name
-from warrener_services.cli.command_groups import command, create_group
+from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_list, print_result, print_stderr
 from warrener_services.cli.options import JsonOption, fetch_all_pages, open_client
 
@@ -30,11 +30,21 @@ _IssuerOption = Annotated[str | None, typer.Option(metavar="URL", help="The user
 _SubjectOption = Annotated[str | None, typer.Option(metavar="ID", help="The user's ID at that provider.")]
 
 
-@command()
+_AUTH_EPILOG = """
+[bold]Examples[/bold]
+  warrener auth login https://warrener.example.org
+  warrener auth whoami
+  warrener auth tokens create nightly-ci
+"""
+
+auth = create_group("Log in to a shared installation; manage your tokens.", _AUTH_EPILOG, has_default=False)
+
+
+@auth.command()
 def whoami(*, as_json: JsonOption = False) -> None:
     """Show your user name, project and roles.
 
-    Example: warrener whoami
+    Example: warrener auth whoami
     """
     with open_client() as client:
         identity = client.get_identity()
@@ -54,8 +64,8 @@ def whoami(*, as_json: JsonOption = False) -> None:
 
 _TOKENS_EPILOG = """
 [bold]Examples[/bold]
-  warrener tokens create nightly-ci --project genomics --lifetime 90d
-  warrener tokens revoke 3f9c01ab77de
+  warrener auth tokens create nightly-ci --project genomics --lifetime 90d
+  warrener auth tokens revoke 3f9c01ab77de
 """
 
 tokens = create_group("Manage your API tokens.", _TOKENS_EPILOG)
@@ -65,12 +75,12 @@ tokens = create_group("Manage your API tokens.", _TOKENS_EPILOG)
 def list_tokens(*, user: _UserOption = None, as_json: JsonOption = False) -> None:
     """List your tokens.
 
-    Example: warrener tokens list
+    Example: warrener auth tokens list
     """
     with open_client() as client:
         found = client.list_tokens(user=user)
     rows = [(item.id, item.name, item.project or "(all)", _format_expiry(item.expires_at)) for item in found]
-    empty = "There are no tokens. To create one: warrener tokens create NAME"
+    empty = "There are no tokens. To create one: warrener auth tokens create NAME"
     print_list(found, ("ID", "NAME", "PROJECT", "EXPIRES"), rows, empty=empty, as_json=as_json)
 
 
@@ -86,7 +96,7 @@ def create_token(
 ) -> None:
     """Create a token, and print it once.
 
-    Example: warrener tokens create nightly-ci --project genomics
+    Example: warrener auth tokens create nightly-ci --project genomics
     """
     project = project or context.find_root().params.get("project")
     with open_client() as client:
@@ -99,7 +109,7 @@ def revoke_token(
 ) -> None:
     """Revoke a token, and the browser sessions started with it.
 
-    Example: warrener tokens revoke 3f9c01ab77de
+    Example: warrener auth tokens revoke 3f9c01ab77de
     """
     with open_client() as client:
         view = client.revoke_token(token_id)
@@ -108,9 +118,9 @@ def revoke_token(
 
 _PROJECTS_EPILOG = """
 [bold]Examples[/bold]
-  warrener projects add genomics
-  warrener projects set-member genomics ada maintainer
-  warrener projects set-member genomics lab-staff submitter --group
+  warrener admin projects add genomics
+  warrener admin projects set-member genomics ada maintainer
+  warrener admin projects set-member genomics lab-staff submitter --group
 
 Select a project with --project, WARRENER_PROJECT, or `project` in warrener.toml.
 """
@@ -122,7 +132,7 @@ projects = create_group("Manage projects and their members.", _PROJECTS_EPILOG)
 def list_projects(*, as_json: JsonOption = False) -> None:
     """List your projects.
 
-    Example: warrener projects list
+    Example: warrener admin projects list
     """
     with open_client() as client:
         found = client.list_projects()
@@ -140,12 +150,14 @@ def add_project(
 ) -> None:
     """Add a project (admins only).
 
-    Example: warrener projects add genomics
+    Example: warrener admin projects add genomics
     """
     with open_client() as client:
         view = client.create_project(project, description=description)
     print_result(
-        view, f"Added {project}. To add members: warrener projects set-member {project} NAME ROLE", as_json=as_json
+        view,
+        f"Added {project}. To add members: warrener admin projects set-member {project} NAME ROLE",
+        as_json=as_json,
     )
 
 
@@ -153,12 +165,12 @@ def add_project(
 def list_members(project: _ProjectArgument, *, as_json: JsonOption = False) -> None:
     """List a project's members.
 
-    Example: warrener projects members genomics
+    Example: warrener admin projects members genomics
     """
     with open_client() as client:
         found = client.list_project_members(project)
     rows = [(item.name, item.kind, item.role) for item in found]
-    empty = f"{project} has no members. To add one: warrener projects set-member {project} NAME ROLE"
+    empty = f"{project} has no members. To add one: warrener admin projects set-member {project} NAME ROLE"
     print_list(found, ("NAME", "KIND", "ROLE"), rows, empty=empty, as_json=as_json)
 
 
@@ -173,7 +185,7 @@ def set_member(
 ) -> None:
     """Add a member, or change a member's role.
 
-    Example: warrener projects set-member genomics ada maintainer
+    Example: warrener admin projects set-member genomics ada maintainer
     """
     with open_client() as client:
         view = client.set_project_member(project, name, role, is_group=group)
@@ -186,7 +198,7 @@ def remove_member(
 ) -> None:
     """Remove a member. A user keeps the roles of their groups.
 
-    Example: warrener projects remove-member genomics ada
+    Example: warrener admin projects remove-member genomics ada
     """
     with open_client() as client:
         view = client.remove_project_member(project, name, is_group=group)
@@ -243,7 +255,9 @@ def add_user(
             oidc_issuer=oidc_issuer,
             oidc_subject=oidc_subject,
         )
-    print_result(view, f"Added {name}. To create a token: warrener tokens create NAME --user {name}", as_json=as_json)
+    print_result(
+        view, f"Added {name}. To create a token: warrener auth tokens create NAME --user {name}", as_json=as_json
+    )
 
 
 @users.command("update")
@@ -322,7 +336,7 @@ def _print_token(view: NewTokenView, *, as_json: bool) -> None:
     if not as_json:
         print_stderr(
             f"Created the token {view.id} for {view.user}. It expires {_format_expiry(view.expires_at)}, "
-            "and cannot be shown again. Pass it to `warrener login --with-token`, or use it as WARRENER_TOKEN."
+            "and cannot be shown again. Pass it to `warrener auth login --with-token`, or use it as WARRENER_TOKEN."
         )
 
 

@@ -1,12 +1,10 @@
-"""`warrener workers`: list, inspect and drain workers."""
+"""`warrener workers`: list and inspect workers."""
 
 from __future__ import annotations
 
-import re
 import sys
 import time
 from collections.abc import Iterable, Sequence
-from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -22,17 +20,16 @@ from warrener_services.cli.formatting.terminal import (
     print_json,
     print_line,
     print_list,
-    print_result,
     print_stderr,
     print_table,
     render_state,
 )
-from warrener_services.cli.options import JsonOption, PublicReasonOption, open_client
+from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from warrener.api.admin import GossipMemberView, SuspensionView, WorkerView
+    from warrener.api.admin import GossipMemberView, WorkerView
     from warrener.client.sync_client import Client
 
 
@@ -57,10 +54,10 @@ _GROUP_EPILOG = """
 [bold]Examples[/bold]
   warrener workers                 # short for `warrener workers list`
   warrener workers show job-node1
-  warrener workers drain --host node7 --wait
+  warrener pause host/node7 --wait
 """
 
-workers = create_group("List and drain workers, and inspect the autoscaler.", _GROUP_EPILOG)
+workers = create_group("List the workers, and inspect the autoscaler.", _GROUP_EPILOG)
 
 
 @workers.command("list", epilog=_WORKERS_EPILOG)
@@ -279,105 +276,3 @@ def _watch_as_lines(client: Client) -> None:
                 print_line(f"{subject} removed")
             before = states
         time.sleep(_REFRESH_INTERVAL_S)
-
-
-_DRAIN_POLL_S = 0.5
-_IDLE_STATES = ("drained", "gone")
-
-HostOption = Annotated[bool, typer.Option("--host", help="Treat NAME as a host, including its future workers.")]
-
-_DRAIN_EPILOG = """
-[bold]Examples[/bold]
-  warrener workers drain job-submission-3 --reason "new disk"
-  warrener workers drain --host node7 --wait && ssh node7 reboot
-  warrener workers drain --host node7 --from 22:00 --until 06:00
-
-Running attempts are allowed to finish, and the drain persists across restarts. With --from, tasks that would probably \
-still be running at that time are not started there.
-"""
-
-
-@workers.command(epilog=_DRAIN_EPILOG)
-def drain(
-    name: WorkerArgument,
-    *,
-    host: HostOption = False,
-    reason: PublicReasonOption = "",
-    start: Annotated[
-        str | None, typer.Option("--from", metavar="TIME", help="Start at this time of day (22:00) or timestamp.")
-    ] = None,
-    until: Annotated[str | None, typer.Option(metavar="TIME", help="End the drain at this time.")] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until all running attempts have finished.")] = False,
-    as_json: JsonOption = False,
-) -> None:
-    """Stop sending new tasks to a worker or host."""
-    now = datetime.now().astimezone()
-    begins_at = None if start is None else parse_next_time(start, now, "--from")
-    ends_at = None if until is None else parse_next_time(until, begins_at or now, "--until")
-    with open_client() as client:
-        done = client.drain(name, host=host, reason=reason, begins_at=begins_at, ends_at=ends_at)
-        if wait:
-            _wait_until_drained(client, name, host=host)
-    if wait:
-        outcome = "is drained: nothing is running there"
-    else:
-        outcome = f"gets no new tasks{format_drain_period(done)}; running attempts are allowed to finish"
-    print_result(done, f"{_format_drain_subject(name, host=host)} {outcome}.", as_json=as_json)
-
-
-@workers.command()
-def resume(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOption = False) -> None:
-    """Resume sending tasks to a drained worker or host.
-
-    Example: warrener workers resume --host node7
-    """
-    with open_client() as client:
-        done = client.resume_worker(name, host=host)
-    print_result(done, f"{_format_drain_subject(name, host=host)} accepts tasks again.", as_json=as_json)
-
-
-def parse_next_time(text: str, after: datetime, option: str) -> datetime:
-    """Parse a timestamp, or a local time of day such as `22:00`, which means the first such time after `after`.
-
-    Raises `InvalidRequestError` if the text is neither.
-    """
-    try:
-        if not re.fullmatch(r"[0-9]{1,2}:[0-9:]+", text):
-            return datetime.fromisoformat(text).astimezone()
-        day = datetime.fromisoformat(f"{after.astimezone():%Y-%m-%d}T{'0' * (text[1] == ':')}{text}")
-        return (day if day.astimezone() > after else day + timedelta(days=1)).astimezone()
-    except (ValueError, OverflowError):
-        raise InvalidRequestError(
-            f"{option} {text[:40]!r} is not a valid time; use a form such as 22:00 or 2026-12-23T22:00Z"
-        ) from None
-
-
-def format_drain_period(drain: SuspensionView) -> str:
-    """Format a drain's start and end times as a phrase to append to a sentence."""
-    times = (("from", drain.begins_at), ("until", drain.ends_at))
-    return "".join(f" {label} {at.astimezone():%Y-%m-%d %H:%M %Z}" for label, at in times if at is not None)
-
-
-def _format_drain_subject(name: str, *, host: bool) -> str:
-    return f"Host {name}" if host else f"Worker {name}"
-
-
-def _wait_until_drained(client: Client, name: str, *, host: bool) -> None:
-    """Wait until the matching workers have no running attempts. Ctrl-C does not end the drain."""
-    last_message = ""
-    while True:
-        matching = [worker for worker in client.list_workers() if (worker.host if host else worker.name) == name]
-        busy = [worker for worker in matching if worker.state not in _IDLE_STATES]
-        if not busy:
-            return
-        message = ", ".join(map(_format_busy_worker, busy))
-        if message != last_message:
-            print_stderr(f"waiting: {message}")
-            last_message = message
-        time.sleep(_DRAIN_POLL_S)
-
-
-def _format_busy_worker(worker: WorkerView) -> str:
-    if worker.state == "silent":
-        return f"{worker.name} is not sending heartbeats, so its attempts are unknown"
-    return f"{worker.name} has {worker.attempts or 'some'} running"

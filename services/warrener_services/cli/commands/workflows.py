@@ -15,7 +15,6 @@ from warrener_services.cli.options import (
     JsonOption,
     KeyOption,
     ParamOption,
-    PublicReasonOption,
     WatchOption,
     WorkflowArgument,
     WorkflowProjectOption,
@@ -34,14 +33,13 @@ _EPILOG = """
 [bold]Examples[/bold]
   warrener workflows schedules preview --cron "30 2 * * *" --zone Asia/Tokyo
   warrener workflows schedules history nightly
-  warrener workflows schedules pause nightly
+  warrener pause schedule/nightly
 
 To activate a workflow's schedule, use `warrener deploy`.
 """
 
-schedules = create_group("Preview, inspect, pause and resume schedules.", _EPILOG)
+schedules = create_group("Preview and inspect schedules.", _EPILOG)
 
-_LabelOption = Annotated[bool, typer.Option("--label", help="Treat WORKFLOW as a label, and select all that have it.")]
 _CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many occurrences to show.")]
 
 
@@ -132,53 +130,6 @@ def history(
             workflow, project=project, before=parse_datetime(before) if before else None, limit=count
         )
     print_json(page) if as_json else print_history(page)
-
-
-@schedules.command()
-def pause(
-    workflow: WorkflowArgument,
-    *,
-    label: _LabelOption = False,
-    reason: PublicReasonOption = "",
-    project: WorkflowProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Stop a schedule from starting runs. Active runs and backfills continue.
-
-    Example: warrener workflows schedules pause nightly
-    """
-    with open_client() as client:
-        if label:
-            _print_schedules(client.pause_schedules(workflow, project=project, reason=reason), as_json=as_json)
-            return
-        view = client.pause_schedule(workflow, project=project, reason=reason)
-    print_result(
-        view, f"{workflow} starts no runs until `warrener workflows schedules resume {workflow}`.", as_json=as_json
-    )
-
-
-@schedules.command()
-def resume(
-    workflow: WorkflowArgument,
-    *,
-    label: _LabelOption = False,
-    project: WorkflowProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Resume a paused schedule.
-
-    The schedule's `misfire` setting determines what happens to missed occurrences.
-
-    Example: warrener workflows schedules resume nightly
-    """
-    from warrener_services.cli.formatting.schedules import describe_next_occurrence
-
-    with open_client() as client:
-        if label:
-            _print_schedules(client.resume_schedules(workflow, project=project), as_json=as_json)
-            return
-        view = client.resume_schedule(workflow, project=project)
-    print_result(view, f"{workflow} is not paused. {describe_next_occurrence(view)}", as_json=as_json)
 
 
 @workflows.command()

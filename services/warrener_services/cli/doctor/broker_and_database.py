@@ -80,13 +80,13 @@ def evaluate_broker(diagnostics: BrokerDiagnostics) -> Iterator[DoctorFinding]:
         yield fault(
             _BROKER_SUBJECT,
             f"{label}: the user of the pool {diagnostics.pool} has the wrong permissions: {problem}",
-            f"replace it with the user that `warrener pools rotate {diagnostics.pool}` prints",
+            f"replace it with the user that `warrener admin pools rotate {diagnostics.pool}` prints",
         )
     elif diagnostics.pool and diagnostics.missing_exchanges:
         yield fault(
             _BROKER_SUBJECT,
             f"{label}: no scheduler has created the exchange of the pool {diagnostics.pool}",
-            "check that a scheduler is running, and that `warrener pools list` shows this pool",
+            "check that a scheduler is running, and that `warrener admin pools list` shows this pool",
         )
     elif len(diagnostics.missing_exchanges) == len(EXCHANGES):
         yield ok(
@@ -162,7 +162,7 @@ def _evaluate_queues(diagnostics: BrokerDiagnostics) -> Iterator[DoctorFinding]:
         yield warning(
             "broker queues",
             f"{dead_letters.messages} dead letters have not been collected by a scheduler yet",
-            "start a scheduler; then `warrener admin dead-letters list` shows them",
+            "start a scheduler; then `warrener admin get dead-letters` shows them",
         )
     for name in _QUEUES:
         queue = diagnostics.queues.get(name)

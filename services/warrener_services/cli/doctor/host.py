@@ -352,5 +352,5 @@ def _format_retention(settings: Settings) -> str:
     when = settings.run_dir_retention or "30 days, once the disk is nearly full"
     return (
         f"unneeded directories are removed after {when} (WARRENER_RUN_DIR_RETENTION, "
-        "unless overridden in `warrener config list`)"
+        "unless overridden in `warrener admin get settings`)"
     )

@@ -261,4 +261,4 @@ def _evaluate_target_type(provider: TargetProvider, name: str, target: TargetSpe
 
 async def _fetch_targets_config(settings: Settings) -> TargetsConfig:
     async with AsyncClient(build_gateway_address(settings), overload_timeout_s=0) as client:
-        return parse_targets_config((await client.get_targets()).file, is_applied=True)
+        return parse_targets_config((await client.get("targets")).file, is_applied=True)

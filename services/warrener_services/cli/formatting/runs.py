@@ -208,7 +208,7 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
     elif run.resume_pending:
         print_line("resuming once a scheduler has processed the request")
     elif run.paused_at is not None:
-        print_line(f"paused   {format_age(run.paused_at)}; to resume it: warrener runs resume {run.id}")
+        print_line(f"paused   {format_age(run.paused_at)}; to resume it: warrener resume {run.id}")
     submitter = f" (submitted by {run.submitted_by})" if run.submitted_by else ""
     print_line(f"owner    {run.owner}{submitter}, key {run.key}, accepted {format_age(run.accepted_at)}{ended}")
     if run.target:

@@ -5,11 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from itertools import islice
+from typing import Literal
 
 from warrener.api.datasets_and_events import (
-    ApplyEventSourcesRequest,
-    ApplyEventSourcesResponse,
-    ConsumerAction,
     EventConsumerActionRequest,
     EventConsumerView,
     EventDeliveryView,
@@ -28,7 +26,6 @@ from warrener.events.workflow_links import link_source
 from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.schedule import validate_templated_params
 from warrener.workflows.spec.triggers import MAX_SOURCES
-from warrener.workflows.targets_config import diff_configs
 from warrener_services.gateway.deployments import load_deployed_definition
 
 _MAX_DEAD_LETTERS = 10_000
@@ -41,13 +38,13 @@ def get_consumer(rows: EventQueries, name: str) -> EventConsumerRow:
         return row
     consumer_type = name.partition(":")[0]
     hint = (
-        "`warrener events sources apply FILE` creates one"
+        "`warrener admin apply FILE` creates one"
         if consumer_type == "source"
         else "deploying a workflow with `on:` creates one"
     )
-    command = "events sources" if consumer_type == "source" else "data triggers"
     raise NotFoundError(
-        f"there is no {consumer_type} {get_display_name(name)}; {hint}, and `warrener {command}` lists them"
+        f"there is no {consumer_type} {get_display_name(name)}; {hint}, "
+        f"and `warrener admin get {consumer_type}s` lists them"
     )
 
 
@@ -88,19 +85,23 @@ def list_deliveries(
     return found
 
 
-def control_consumer(
-    journal: EventJournal, name: str, action: ConsumerAction, request: EventConsumerActionRequest
+def set_paused(journal: EventJournal, name: str, *, is_paused: bool) -> None:
+    """Pause or resume an event source or trigger. Raise `NotFoundError` if it does not exist."""
+    row = get_consumer(journal.rows, name)
+    paused_at = (row.paused_at or journal.now) if is_paused else None
+    journal.rows.consumers.put(row._replace(paused_at=paused_at, due_at=None if is_paused else journal.now))
+
+
+def resolve_dead_letters(
+    journal: EventJournal, name: str, action: Literal["replay", "discard"], request: EventConsumerActionRequest
 ) -> int:
-    """Pause or resume an event source or trigger, or replay or discard its dead letters. Return the change count.
+    """Replay or discard the dead letters of an event source or trigger, and return their number.
 
     Raises:
         NotFoundError: If the consumer or one of the requested dead letters does not exist.
     """
-    rows, old = journal.rows, get_consumer(journal.rows, name)
-    row = old._replace(paused_at={"pause": old.paused_at or journal.now, "resume": None}.get(action, old.paused_at))
+    rows, row = journal.rows, get_consumer(journal.rows, name)
     rows.consumers.put(row._replace(due_at=None if row.paused_at else journal.now))
-    if action in ("pause", "resume"):
-        return int(row != old)
     filters = {"consumer": name, "outcome": EventDeliveryOutcome.DEAD}
     dead = (
         rows.deliveries.list_where_in("offset", request.offsets, **filters)
@@ -121,29 +122,26 @@ def control_consumer(
 
 
 def apply_sources(
-    journal: EventJournal, project: str, rules: Mapping[str, Json], request: ApplyEventSourcesRequest
-) -> ApplyEventSourcesResponse:
-    """Create or update event sources. Raise `ConflictError` if that would exceed the maximum number of sources."""
+    journal: EventJournal, project: str, rules: Mapping[str, Json], by: str
+) -> dict[str, EventConsumerRow]:
+    """Create or update event sources, and return the project's earlier sources by name.
+
+    Raises:
+        ConflictError: If the project would have more than the maximum number of sources.
+    """
     rows = journal.rows.consumers.find(MAX_SOURCES, type="source", project=project)
-    by_name = {get_display_name(row.name): row for row in rows}
-    old = {name: json.loads(row.rule) for name, row in by_name.items()}
+    old = {get_display_name(row.name): row for row in rows}
     if len({*old, *rules}) > MAX_SOURCES:
         raise ConflictError(f"a project can have at most {MAX_SOURCES} sources; remove some first")
-    lines, warnings = list[str](), []
     for name, rule in rules.items():
-        lines += diff_configs({name: old[name]}, {name: rule}) if name in old else [f"+ {name}"]
-        if rule != old.get(name) and not request.dry_run:
-            link_source(journal, project, name, rule, request.by)
-        elif not request.dry_run:  # This user now answers for the parameters that the source gives to its runs.
-            journal.rows.consumers.put(by_name[name]._replace(owner=request.by))
-        warnings += [
-            f"{name}: {message}; until this is fixed, its events become dead letters"
-            for message in _check_source_workflow(journal.tx, project, rule)
-        ]
-    return ApplyEventSourcesResponse(changes=lines, warnings=warnings)
+        if name not in old or rule != json.loads(old[name].rule):
+            link_source(journal, project, name, rule, by)
+        else:  # This user now answers for the parameters that the source gives to its runs.
+            journal.rows.consumers.put(old[name]._replace(owner=by))
+    return old
 
 
-def _check_source_workflow(tx: Transaction, project: str, rule: Json) -> Sequence[str]:
+def check_source_workflow(tx: Transaction, project: str, rule: Json) -> Sequence[str]:
     """Return the problems that would prevent a source from starting its workflow."""
     if (run := rule["map"].get("run")) is None:
         return []

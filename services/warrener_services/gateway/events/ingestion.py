@@ -95,7 +95,7 @@ def _append_events(
     if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
         message = (
             f"source {get_display_name(name)} has reached its backlog limit of {backlog:,} unprocessed "
-            "events; nothing was stored. See `warrener events sources`"
+            "events; nothing was stored. See `warrener admin get sources`"
         )
         raise OverloadedError(message, retry_after_s=_RETRY_AFTER_S)
     keys = [_build_event_key(name, item.id) if item.id else "" for item in events]

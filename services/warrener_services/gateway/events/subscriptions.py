@@ -58,7 +58,7 @@ def get_subscription(rows: EventQueries, name: str) -> EventSubscriptionRow:
     """Return a subscription's row. Raise `NotFoundError` if it does not exist."""
     if (row := rows.subscriptions.get_one(name)) is None:
         raise NotFoundError(
-            f"there is no subscription {get_display_name(name)}; `warrener events subscriptions set` creates one"
+            f"there is no subscription {get_display_name(name)}; `warrener admin set subscription/NAME` creates one"
         )
     return row
 
@@ -263,7 +263,7 @@ def _build_alert(
 ) -> Alert:
     text, suggested_command = (
         f"The subscription {get_display_name(row.name)} {message}.",
-        f"warrener events subscriptions list --project {row.project}",
+        f"warrener admin get subscriptions --project {row.project}",
     )
     return Alert(
         kind,

@@ -210,8 +210,7 @@ def _explain_pause(run: RunRow, now: datetime) -> Explanation | None:
         return None
     return Explanation(
         "Its run is paused",
-        f"Its run has been paused since {format_since(run.paused_at, now)}; "
-        f"resume it with `warrener runs resume {run.id}`.",
+        f"Its run has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`.",
     )
 
 

@@ -185,7 +185,7 @@ class PlacementExplainer:
         return Explanation(
             f"No worker pool serves project {project}",
             f"no worker pool serves its project {project}{cause}; "
-            f"ask an administrator to run `warrener pools add POOL --project {project}`",
+            f"ask an administrator to run `warrener admin pools add POOL --project {project}`",
         )
 
     def describe_pools(self, task: TaskRow) -> str:
@@ -227,7 +227,7 @@ class PlacementExplainer:
         return Explanation(
             f"{pause.scope.capitalize()} {pause.name} is paused",
             f"its {pause.scope} {pause.name} has been paused {by}; "
-            f"resume it with `warrener runs resume {pause.scope}={pause.name}`",
+            f"resume it with `warrener resume {pause.scope}/{pause.name}`",
         )
 
     def find_disconnected_worker(self, task: TaskRow) -> WorkerView | None:

@@ -265,8 +265,7 @@ def explain_run_state(
     if run.paused_at is not None:
         return Explanation(
             "Paused until someone resumes it",
-            f"It has been paused since {format_since(run.paused_at, now)}; "
-            f"resume it with `warrener runs resume {run.id}`.",
+            f"It has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`.",
         )
     is_single = open_tasks == 1
     return Explanation(
@@ -363,7 +362,7 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
     )
     if paused is not None:
         target = get_queue_target(task.task_queue)
-        resume = f"resume it with `warrener admin targets resume {target}`"
+        resume = f"resume it with `warrener resume target/{target}`"
         return Explanation(
             f"Target {target} is paused", f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."
         )
@@ -540,8 +539,7 @@ def _suggest_resume(workers: Sequence[WorkerView]) -> str:
     for worker in workers:
         drain = worker.suspension
         if drain and drain.scope in ("worker", "host") and worker.state in ("draining", "drained"):
-            option = "--host " if drain.scope == "host" else ""
-            return f"end the drain with `warrener workers resume {option}{drain.name}`, or "
+            return f"end the drain with `warrener resume {drain.scope}/{drain.name}`, or "
     return ""
 
 

@@ -103,7 +103,8 @@ class AuditMiddleware:
             # Each project gets its own event, so that its maintainers do not see the runs of the others.
             for project, runs, outcome in parts or [("", [], status)]:
                 unnamed = [run for run in dict.fromkeys(runs) if run not in path]
-                detail = dump_json_unicode(fields | {"runs": unnamed} if unnamed else fields)
+                named = {"runs": unnamed, "objects": request.objects.get(project)}
+                detail = dump_json_unicode(fields | {key: names for key, names in named.items() if names})
                 yield AuditEventRow(
                     self._writer.now(), user, token_id, address, _clean_text(project), method, path, outcome, detail
                 )

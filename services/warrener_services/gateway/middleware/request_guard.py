@@ -86,7 +86,7 @@ _MAX_ANONYMOUS_REQUESTS = 64
 _REQUEST_TIMEOUT_STATUS = 408
 # The linter mistakes this error message for a hard-coded token.
 _NO_TOKEN = (
-    "the token is missing or invalid, or has expired; run `warrener login`, or set WARRENER_TOKEN to a valid token"  # noqa: S105
+    "the token is missing or invalid, or has expired; run `warrener auth login`, or set WARRENER_TOKEN to a valid token"  # noqa: S105
 )
 _NO_SESSION = "you are not logged in, or your session has ended; run `warrener ui` to log in"
 _NO_DATABASE = "the gateway cannot check your credentials, because its database is unavailable; retry in a moment"

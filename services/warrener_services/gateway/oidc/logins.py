@@ -1,9 +1,9 @@
-"""Turn an identity at the provider into a user, and a browser's login into a token for `warrener login`.
+"""Turn an identity at the provider into a user, and a browser's login into a token for `warrener auth login`.
 
-`warrener login` uses the same flow as the web UI, so the provider needs only one client. The command puts the digest of
-a random verifier into the link. The last page shows a one-time code, which the command exchanges for an API token
-together with the verifier. The code travels from the browser to the terminal, so somebody who makes a victim open their
-own link gains nothing unless the victim also sends them the code.
+`warrener auth login` uses the same flow as the web UI, so the provider needs only one client. The command puts the
+digest of a random verifier into the link. The last page shows a one-time code, which the command exchanges for an API
+token together with the verifier. The code travels from the browser to the terminal, so somebody who makes a victim open
+their own link gains nothing unless the victim also sends them the code.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from warrener_services.gateway.oidc.models import LOGIN_TIMEOUT, Identity, Login
 log = structlog.get_logger(__name__)
 
 _MAX_LOGGED_FAILURES_PER_MINUTE = 20
-_INVALID_CODE = "this code has been used, has expired, or belongs to another login; run `warrener login` again"
+_INVALID_CODE = "this code has been used, has expired, or belongs to another login; run `warrener auth login` again"
 
 
 class SingleSignOn:
@@ -92,7 +92,7 @@ class SingleSignOn:
                 raise ForbiddenError(_INVALID_CODE)
             if sum(row.expires_at > now for row in tx.tokens.list_for_user(user.name)) >= MAX_TOKENS_PER_USER:
                 raise ForbiddenError(f"you have {MAX_TOKENS_PER_USER} tokens already; revoke some in the web UI")
-            token, row = tx.tokens.create(user.name, "warrener login", now=now, lifetime=self.lifetime)
+            token, row = tx.tokens.create(user.name, "warrener auth login", now=now, lifetime=self.lifetime)
             return LoginTokenView(user=user.name, token=token, expires_at=row.expires_at)
 
         return await self._gateway.write(write)

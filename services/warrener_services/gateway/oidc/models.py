@@ -16,7 +16,7 @@ from warrener.core.errors import InvalidRequestError, UnavailableError
 START_PATH = "/login/oidc"
 CALLBACK_PATH = f"{START_PATH}/callback"
 LOGIN_TIMEOUT = timedelta(minutes=10)
-"""How long a user may take at the provider, and then again to paste the code into `warrener login`."""
+"""How long a user may take at the provider, and then again to paste the code into `warrener auth login`."""
 
 
 class LoginRejectedError(InvalidRequestError):
@@ -61,7 +61,7 @@ class PendingLogin:
 
     Attributes:
         next_path: The page to open after the login.
-        cli_challenge: The challenge of the `warrener login` that waits for this login, or an empty string.
+        cli_challenge: The challenge of the `warrener auth login` that waits for this login, or an empty string.
         secret: Random text that only this browser knows.
     """
 

@@ -87,14 +87,14 @@ def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> Explan
     if view is None or view.maximum is None:
         return Explanation(
             f"Limit {name} no longer exists",
-            f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`",
+            f"its limit {name} no longer exists; create it with `warrener admin set limit/{name} 5`",
         )
     if units > view.maximum:
         return Explanation(
             f"Limit {name} is too low",
             f"it needs {units} units of the limit {name}, whose maximum is {view.maximum}; "
-            f"raise it with `warrener admin limits set {name} {units}`",
+            f"raise it with `warrener admin set limit/{name} {units}`",
         )
     message = f"its limit {name} has {view.used} of {view.maximum} units in use"
     message += f", and it needs {units}" if units > 1 else ""
-    return Explanation(f"Limit {name} is full", f"{message}; `warrener admin limits show {name}` lists the holders")
+    return Explanation(f"Limit {name} is full", f"{message}; `warrener admin get limit/{name}` lists the holders")

@@ -13,41 +13,44 @@ from importlib import import_module
 
 from fastapi import APIRouter
 
+from warrener.api.kinds import KINDS
 from warrener.api.links import API_PREFIX
+
+_KIND_PREFIX = "kind:"
 
 ROUTE_MODULES = {
     "runs": r"archived-runs|runs(/[^/]+(/(params|outputs|dependencies|explanation|cancel))?)?$",
-    "run_commands": r"runs/[^/]+/(rerun|skip|pause|resume|throttle|approve)",
+    "run_commands": r"runs/[^/]+/(rerun|skip|throttle|approve)",
     "run_files": r"runs/[^/]+/(files|file-pages)",
     "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",
     "run_revisions": r"runs/[^/]+/(change|add|drive|rescue)",
     "tasks": r"runs/[^/]+/tasks",
     "task_logs": r"runs/[^/]+/tasks",
-    "monitoring": r"tasks|stats|overview|queues|host-failures",
-    "dead_letters": r"dead-letters",
+    "monitoring": r"tasks|stats|overview|queues|host-failures|dead-letters/reasons",
     "alerts": r"alerts",
     "audit": r"audit-events",
     "cluster_status": r"workers|members|scaling-groups|schema|/health",
     "pools": r"pools",
-    "suspensions": r"suspensions",
-    "limits": r"limits",
-    "config": r"config",
-    "admin_files": r"targets|scheduling-policy|dry-runs",
+    "apply": r"apply",
+    "dry_runs": r"dry-runs",
     "workflows": r"workflows",
-    "schedules": r"schedules|schedule-labels|backfills",
+    "deployments": r"deployments|backfills",
     "code_packages": r"code-packages",
     "email_addresses": r"email-addresses",
     "datasets": r"announcements|retractions|checks|dataset",
-    "events": r"sources|signals|consumers|hooks|callbacks",
+    "events": r"sources|signals|hooks|callbacks",
     "users": r"me$|users|tokens|projects",
     "cache": r"cache",
-    "circuits": r"circuits",
     "subscriptions": r"subscriptions",
     "login": r"login$",
     "login_codes": r"login-codes",
     "metrics": r"/metrics",
+    **{_KIND_PREFIX + name: f"(?:{kind.path_pattern})$" for name, kind in KINDS.items()},
 }
-"""The modules in routing order, each with a pattern for the start of all its paths, without the API prefix."""
+"""The modules in routing order, each with a pattern for the start of all its paths, without the API prefix.
+
+The routes of each kind in `warrener.api.kinds` count as one module.
+"""
 
 _PATTERNS = {name: re.compile(pattern) for name, pattern in ROUTE_MODULES.items()}
 
@@ -60,9 +63,16 @@ def find_route_modules(path: str) -> tuple[str, ...]:
 
 def load_routers(modules: tuple[str, ...], *, only_public: bool = False) -> list[APIRouter]:
     """Import some route modules, and return their routers."""
-    return [
-        value
-        for module in modules
-        for name, value in vars(import_module(f"{__name__}.{module}")).items()
-        if isinstance(value, APIRouter) and (name == "public_router" or not only_public)
-    ]
+    routers: list[APIRouter] = []
+    for module in modules:
+        if not module.startswith(_KIND_PREFIX):
+            routers += (
+                value
+                for name, value in vars(import_module(f"{__name__}.{module}")).items()
+                if isinstance(value, APIRouter) and (name == "public_router" or not only_public)
+            )
+        elif not only_public:
+            from warrener_services.gateway.kinds.routes import build_kind_router
+
+            routers.append(build_kind_router(module.removeprefix(_KIND_PREFIX)))
+    return routers

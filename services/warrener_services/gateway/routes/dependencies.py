@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, TypeVar
 
-from fastapi import APIRouter, Depends, Path, Request
+from fastapi import APIRouter, Depends, Path, Query, Request
 from fastapi.routing import APIRoute
 
+from warrener.api.base import AttributedRequest
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, InvalidRequestError, InvalidSettingsError, NotFoundError
 from warrener.core.ids import is_valid_name
@@ -119,7 +120,8 @@ def grant_access(request: Request, permission: Permission) -> RequestAccess:
     try:
         access.check_route()
     except ForbiddenError:
-        if permission.scope is RoleScope.BODY:  # The body, which could name another project, will not be parsed.
+        # The body, which could name another project, will not be parsed.
+        if permission.scope in (RoleScope.BODY, RoleScope.SECTIONS):
             add_audit_project(access.project)
         raise
     return access
@@ -164,3 +166,15 @@ async def _get_project(project: ProjectText | None = None) -> str:
 
 ProjectDep = Annotated[str, Depends(_get_project)]
 """The project that the request selects, in which the caller has the route's role."""
+
+
+async def _get_actor(
+    by: Annotated[
+        str, Query(min_length=1, max_length=100, description="The name to record for the built-in administrator.")
+    ] = "somebody",
+) -> str:
+    return AttributedRequest(by=by).by
+
+
+ActorDep = Annotated[str, Depends(_get_actor)]
+"""The name under which a request is recorded, for a route whose body has no field `by`."""

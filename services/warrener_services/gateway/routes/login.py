@@ -1,4 +1,4 @@
-"""The routes with which `warrener login` obtains an API token. They need no token themselves."""
+"""The routes with which `warrener auth login` obtains an API token. They need no token themselves."""
 
 from __future__ import annotations
 

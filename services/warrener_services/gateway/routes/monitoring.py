@@ -8,6 +8,7 @@ from typing import Annotated
 from fastapi import Query
 from pydantic import Field
 
+from warrener.api.alerts import DeadLetterReasonView
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.api.tasks import StatsView, TimedTaskList
@@ -17,6 +18,7 @@ from warrener.messages.base import ProjectText
 from warrener_services.gateway.explain.queues import list_queue_views
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 from warrener_services.gateway.queries.overview import build_host_failures, build_overview
+from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.cluster_status import get_broker_error
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
@@ -86,3 +88,12 @@ async def list_host_failures(
     """
     now = gateway.clock.now()
     return await gateway.read(lambda tx: build_host_failures(tx, since or now - _DEFAULT_PERIOD, now, with_rates=rates))
+
+
+@router.get("/dead-letters/reasons", tags=["dead letters"], summary="Count dead letters by reason")
+async def list_dead_letter_reasons(
+    gateway: GatewayDep, limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100
+) -> list[DeadLetterReasonView]:
+    """List the reasons of the dead letters, most frequent first."""
+    rows = await gateway.read(lambda tx: tx.diagnostics.count_dead_letters_by_reason(limit))
+    return build_views(rows, DeadLetterReasonView.from_row)

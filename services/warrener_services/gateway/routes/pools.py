@@ -40,8 +40,8 @@ async def add_pool(request: AddWorkerPoolRequest, gateway: GatewayDep) -> Worker
     def change(tx: Transaction, old: PoolRow | None) -> PoolRow:
         if old is not None and old.revoked_at is None:
             raise ConflictError(
-                f"the pool {old.name} already exists; change it with `warrener pools update {old.name}`, "
-                f"or give it a new broker user with `warrener pools rotate {old.name}`"
+                f"the pool {old.name} already exists; change it with `warrener admin pools update {old.name}`, "
+                f"or give it a new broker user with `warrener admin pools rotate {old.name}`"
             )
         number = 1 if old is None else old.user_number + 1
         return PoolRow(
@@ -73,7 +73,7 @@ async def rotate_pool(name: str, request: RotateWorkerPoolRequest, gateway: Gate
     def change(_tx: Transaction, old: PoolRow | None) -> PoolRow:
         row = _require_pool(name, old)
         if row.revoked_at is not None:
-            raise ConflictError(f"the pool {name} is revoked; create it again with `warrener pools add {name}`")
+            raise ConflictError(f"the pool {name} is revoked; create it again with `warrener admin pools add {name}`")
         if request.finish:
             return row._replace(oldest_user_number=row.user_number)
         return row._replace(user_number=row.user_number + 1)
@@ -114,7 +114,7 @@ async def _change_pool(
 
 def _require_pool(name: str, row: PoolRow | None) -> PoolRow:
     if row is None:
-        raise NotFoundError(f"there is no pool called '{format_name(name)}'; see `warrener pools list`")
+        raise NotFoundError(f"there is no pool called '{format_name(name)}'; see `warrener admin pools list`")
     return row
 
 
@@ -127,7 +127,7 @@ def _validate_projects(tx: Transaction, projects: Sequence[str] | None) -> tuple
         return None
     known = {row.name for row in tx.projects.list_all()} - {DEFAULT_PROJECT}
     if known and (unknown := sorted({*projects} - known - {DEFAULT_PROJECT})):
-        raise InvalidRequestError(f"there is no project called '{unknown[0]}'; see `warrener projects list`")
+        raise InvalidRequestError(f"there is no project called '{unknown[0]}'; see `warrener admin projects list`")
     return tuple(sorted({*projects}))
 
 

@@ -1,4 +1,4 @@
-"""Routes for commands that control a run: rerun, skip, pause, resume, throttle and approve."""
+"""Routes for commands that control a run: rerun, skip, throttle and approve."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
     }
     if request.fresh_items:
         detail["fresh_items"] = True
-    return await _submit_command(gateway, run, "rerun", request, detail, request.tasks)
+    return await submit_command(gateway, run, "rerun", request, detail, request.tasks)
 
 
 @router.post("/skip", status_code=202, summary="Skip a task")
@@ -74,25 +74,13 @@ async def skip(run: RunIdParam, request: SkipTaskRequest, gateway: GatewayDep) -
         else None
     )
     detail: dict[str, Json] = {"tasks": [request.task], "succeeded": request.succeeded, "output": output}
-    return await _submit_command(gateway, run, "skip", request, detail, [request.task])
-
-
-@router.post("/pause", status_code=202, summary="Pause a run")
-async def pause(run: RunIdParam, request: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """Pause a run. No new tasks start, but running tasks continue."""
-    return await _submit_command(gateway, run, "pause", request)
-
-
-@router.post("/resume", status_code=202, summary="Resume a paused run")
-async def resume(run: RunIdParam, request: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """Resume a paused run. The tasks that the pause was holding back become ready."""
-    return await _submit_command(gateway, run, "resume", request)
+    return await submit_command(gateway, run, "skip", request, detail, [request.task])
 
 
 @router.post("/throttle", status_code=202, summary="Change how many of a run's tasks may be active at once")
 async def throttle(run: RunIdParam, request: ThrottleRunRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Change the `max_parallel` with which a run was submitted. Tasks that are already active continue."""
-    return await _submit_command(gateway, run, "throttle", request, {"max_parallel": request.max_parallel})
+    return await submit_command(gateway, run, "throttle", request, {"max_parallel": request.max_parallel})
 
 
 @router.post("/approve", status_code=202, summary="Approve or reject a task that is waiting for approval")
@@ -106,7 +94,7 @@ async def approve(run: RunIdParam, request: ApprovalRequest, gateway: GatewayDep
         answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_run(tx, run), request))
         _check_output_size(answer, "answer")
         detail |= {} if answer is None else {"answer": answer}
-    return await _submit_command(gateway, run, action, request, detail, [request.task])
+    return await submit_command(gateway, run, action, request, detail, [request.task])
 
 
 def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalRequest) -> dict[str, Json] | None:
@@ -148,7 +136,7 @@ def _check_output_size(output: Json, name: str) -> None:
         raise InvalidWorkflowError([f"{name}: {message}"])
 
 
-async def _submit_command(  # noqa: PLR0917 - the parts of a run command
+async def submit_command(  # noqa: PLR0917 - the parts of a run command
     gateway: GatewayContext,
     prefix: str,
     action: CommandAction,
@@ -156,6 +144,8 @@ async def _submit_command(  # noqa: PLR0917 - the parts of a run command
     detail: dict[str, Json] | None = None,
     tasks: list[str] | None = None,
 ) -> RunCommandResponse:
+    """Check that a run's state allows a command and that its tasks exist, and pass the command to its scheduler."""
+
     def prepare(tx: Transaction) -> RunRow:
         run = find_run(tx, prefix)
         if problem := check_run_state(run, action):

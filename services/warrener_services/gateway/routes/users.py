@@ -128,7 +128,7 @@ async def revoke_token(token_id: SingleLineText, caller: CallerDep, gateway: Gat
 
     def write(tx: Transaction) -> TokenView:
         if (row := tx.tokens.get(token_id)) is None or not _can_manage(caller, row):
-            raise NotFoundError("there is no token with this ID; `warrener tokens list` shows the IDs")
+            raise NotFoundError("there is no token with this ID; `warrener auth tokens list` shows the IDs")
         tx.tokens.delete(row.id)
         return TokenView.from_row(row, project=row.limited_to)
 
@@ -208,7 +208,7 @@ async def remove_project_member(
             if (row.kind, row.name) == (kind, name):
                 tx.projects.delete_member(project, kind, name)
                 return ProjectMemberView.from_row(row)
-        raise NotFoundError(f"the {kind} {name!r} is not a member; see `warrener projects members {project}`")
+        raise NotFoundError(f"the {kind} {name!r} is not a member; see `warrener admin projects members {project}`")
 
     return await gateway.write(write)
 
@@ -217,7 +217,7 @@ def _confirm_caller(tx: Transaction, caller: ApiCaller, gateway: GatewayDep) -> 
     """Check a caller who changes access without the cache, in whose lifetime they could undo their own removal."""
     current = load_caller(tx, caller.user, caller.token_id, gateway.clock.now())
     if current is None or not current.includes(caller):
-        raise ForbiddenError("your token or one of your roles has just been revoked; see `warrener whoami`")
+        raise ForbiddenError("your token or one of your roles has just been revoked; see `warrener auth whoami`")
 
 
 def _get_user(tx: Transaction, name: str) -> UserRow:
@@ -229,7 +229,7 @@ def _get_user(tx: Transaction, name: str) -> UserRow:
 def _check_project(tx: Transaction, project: str, *, is_visible: bool = True) -> None:
     if not is_visible or tx.projects.get(project) is None:
         raise NotFoundError(
-            f"the project '{project}' does not exist, or you have no access to it; see `warrener projects`"
+            f"the project '{project}' does not exist, or you have no access to it; see `warrener admin projects`"
         )
 
 

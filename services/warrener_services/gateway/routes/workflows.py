@@ -55,7 +55,7 @@ async def start_run(
 ) -> SubmittedRun:
     """Start a run of a workflow that is deployed or has been run before. The response is sent once it is committed.
 
-    A run of the deployed definition starts as with `POST /schedules/{workflow}/trigger`. Any other run gets the
+    A run of the deployed definition starts as with `POST /deployments/{workflow}/trigger`. Any other run gets the
     definition and the project of its source run, but not its tags or logical time, and only the parameter
     values named in `copied_params`. Each problem with a parameter starts with `params.NAME`.
 

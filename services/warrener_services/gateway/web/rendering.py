@@ -77,7 +77,14 @@ USER_NAVIGATION = (
 )
 """The further links of an installation that several people share."""
 
-_PROJECT_PATHS = ("/workflows", "/datasets", "/members", f"{API_PREFIX}/workflows", f"{API_PREFIX}/schedules")
+_PROJECT_PATHS = (
+    "/workflows",
+    "/datasets",
+    "/members",
+    f"{API_PREFIX}/workflows",
+    f"{API_PREFIX}/schedules",
+    f"{API_PREFIX}/deployments",
+)
 """The prefixes of the paths that concern the one project which the query parameter `project` names."""
 _LIST_PATHS = frozenset({"/", "/runs", "/runs/cancel", "/runs/rerun", "/audit"})
 """The paths that cover all of the viewer's projects unless they get that parameter."""

@@ -41,7 +41,7 @@ public_router = APIRouter()
 async def start_single_sign_on(
     request: Request, next_path: Annotated[str, Query(alias="next")] = "/", challenge: str = ""
 ) -> Response:
-    """Redirect to the provider. With a `challenge`, the login is for `warrener login` instead of this browser."""
+    """Redirect to the provider. With a `challenge`, the login is for `warrener auth login` instead of this browser."""
     if challenge and not is_login_challenge(challenge):
         return _render_failure(request, LoginRejectedError(_INCOMPLETE_LINK), None)
     login = PendingLogin(next_path if is_page_path(next_path) else "/", challenge)

@@ -98,7 +98,7 @@ def _alert_broken_reserves(tick: Tick) -> None:
                         queue,
                         text,
                         cause=cause,
-                        suggested_command="warrener admin policy",
+                        suggested_command="warrener admin get policy",
                     )
                 )
         elif is_alerted:

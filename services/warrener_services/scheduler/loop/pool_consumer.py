@@ -139,7 +139,7 @@ class PoolConsumer:
         for delivery in deliveries:
             (accepted if is_sent_by_pool(delivery, pool, pools, own_user) else dropped).append(delivery)
         if dropped:
-            text = "dropping messages from a broker user that the pool does not accept; see `warrener pools list`"
+            text = "dropping messages from a broker user that the pool does not accept; see `warrener admin pools list`"
             self._warn(text, pool, user=dropped[0].user_id or "(no user_id)")
         return accepted, dropped
 

@@ -168,7 +168,7 @@ def build_dead_letter_alert(message: DeadLetterRow) -> Alert:
         f"dead-lettered: {message.reason}",
         cause="A service has a different version or the wrong key, "
         "or an unauthorized client is publishing to the broker.",
-        suggested_command="warrener admin dead-letters list",
+        suggested_command="warrener admin get dead-letters",
     )
 
 

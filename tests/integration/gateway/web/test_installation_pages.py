@@ -72,7 +72,7 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     client, fetch = ui_server.client, ui_server.fetch
     _, failed = await create_failed_run(client), await create_failed_run(client)
     gated = await create_gated_run(client)
-    await client.set_limit("licence", 1)
+    await client.apply({"limits": {"licence": 1}})
     holder = await client.submit(
         {"workflow": "cam", "tasks": {"cut": {"limits": ["licence"], "argv": ["sleep", "600"]}}}
     )
@@ -134,12 +134,8 @@ async def test_pages_do_not_mistake_the_newest_unfinished_runs_for_all_of_them(u
 
 
 async def test_targets_show_their_pauses_but_not_their_configuration(ui_server: UiServer):
-    await ui_server.client.apply_targets(
-        {"targets": {"hpc": {"max": {"cpus": 8}, "init": ["export KEY=hunter2"]}}}, after=0
-    )
-    (
-        await ui_server.http.put("/api/v1/suspensions/target/hpc", json={"by": "ada", "reason": MARKUP})
-    ).raise_for_status()
+    await ui_server.client.apply({"targets": {"hpc": {"max": {"cpus": 8}, "init": ["export KEY=hunter2"]}}})
+    (await ui_server.http.post("/api/v1/targets/hpc/pause", json={"by": "ada", "reason": MARKUP})).raise_for_status()
     page = await ui_server.fetch("/queues")
     assert list_texts(page, "#target-hpc :is(.state, .name)") == ["Paused", "hpc", "cpus 8"]
     assert get_text(page, "#pauses") == f"ada has paused the target hpc: {MARKUP}"

@@ -37,7 +37,7 @@ async def fill_project(server: UiServer, project: str, owner: str) -> list[str]:
     client = server.client
     failing = {"workflow": "report", "tasks": {f"{project}-fail": {"shell": f"echo {project} >&2; exit 1"}}}
     tasks = {f"{project}-{name}": {"shell": "sleep 900", "limits": ["disk"]} for name in ("a1", "a2")}
-    await client.set_limit("disk", 1)
+    await client.apply({"limits": {"disk": 1}})
     await client.deploy({**failing, "schedule": "0 0 1 1 *"}, project=project, owner=owner)
     await client.announce(f"sales/{project}", project=project)
     failed = await client.submit(failing, project=project, owner=owner)

@@ -254,7 +254,9 @@ async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiSer
     await wait_for_run(client, run, "succeeded")
     assert "RerunOnce," in get_text(await fetch(f"/runs/{run}"), "#run-facts")
     env = {"WARRENER_GATEWAY": ui_server.settings.listen_url, "WARRENER_STATE": str(ui_server.settings.state)}
-    result = await asyncio.to_thread(CliRunner(env=env).invoke, app, ["report", run, "-o", "-"], catch_exceptions=False)
+    result = await asyncio.to_thread(
+        CliRunner(env=env).invoke, app, ["runs", "report", run, "-o", "-"], catch_exceptions=False
+    )
     report = BeautifulSoup(result.stdout, "html.parser")
     assert get_text(report, ".notice-title") == "This run was rerun once"
     assert "Fixed the data." in get_text(report, ".notice")

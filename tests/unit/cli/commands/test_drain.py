@@ -1,4 +1,4 @@
-"""Tests that `warrener workers drain --wait` returns only when the worker is known to have no running attempts."""
+"""Tests that `warrener pause worker/NAME --wait` returns only when the worker is known to have no running attempts."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from warrener.api.admin import WorkerView
-from warrener_services.cli.commands import workers as draining
+from warrener_services.cli.commands import pause as draining
 
 
 class ScriptedClient:

@@ -73,10 +73,10 @@ def test_invalid_past_time_shows_the_valid_forms(text: str) -> None:
         (["runs", "--failed"], {"runs": [FAILED_RUN]}, "\n  ValueError"),
         (["runs", "--failed"], {"runs": [FAILED_RUN | {"superseded_by": "r2"}]}, "[succeeded since, in run r2] Value"),
         (["tasks", "--state", "ready", "--state", "running"], RESPONSE, "59 min 59 s"),
-        (["stats"], RESPONSE, "59m59s"),
+        (["workflows", "stats"], RESPONSE, "59m59s"),
         (["runs", "--failed", "--since", "2026-12-04T12:00"], {"runs": []}, "no failed runs since 2026-12-04 12:00"),
         (["tasks"], {"tasks": []}, "no running tasks"),
-        (["stats", "w"], {"tasks": [], "runs": 0}, "No task of w has finished yet"),
+        (["workflows", "stats", "w"], {"tasks": [], "runs": 0}, "No task of w has finished yet"),
     ],
 )
 def test_output_fits_80_columns_and_has_no_control_characters(

@@ -31,7 +31,7 @@ def stub_client_responses(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[
 @pytest.mark.parametrize("pending", ["", "The request is stored."])
 def test_only_applied_run_command_is_reported_as_done(monkeypatch: pytest.MonkeyPatch, pending: str) -> None:
     requests = stub_client_responses(monkeypatch, pending=pending)
-    done = CliRunner().invoke(app, ["runs", "pause", RUN])
+    done = CliRunner().invoke(app, ["pause", RUN])
     assert done.output.startswith(pending or f"{RUN} is paused")
     assert [request.path for request in requests] == [f"/runs/{RUN}/pause"]
 

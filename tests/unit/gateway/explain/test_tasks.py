@@ -109,7 +109,7 @@ def test_deferred_task_explains_what_it_waits_for(fields: dict[str, Any], descri
 def test_paused_run_suggests_resume_command() -> None:
     paused = run(paused_at=NOW - timedelta(minutes=3))
     assert "paused since" in explain_run_state(paused, 2, NOW).text
-    assert f"`warrener runs resume {RUN_ID}`" in get_explanation(task(), of=paused)
+    assert f"`warrener resume {RUN_ID}`" in get_explanation(task(), of=paused)
 
 
 def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
@@ -302,7 +302,7 @@ def test_task_with_paused_target_suggests_resume_command() -> None:
     paused = worker(
         state="drained", apps=["hpc"], suspension=suspension, note="its target was paused by ada: new disks"
     )
-    description = "its target was paused by ada: new disks; resume it with `warrener admin targets resume hpc`"
+    description = "its target was paused by ada: new disks; resume it with `warrener resume target/hpc`"
     assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."
 
 
@@ -316,13 +316,12 @@ def test_explanation_names_drained_and_quarantined_workers() -> None:
     )
 
 
-@pytest.mark.parametrize(("scope", "name", "arguments"), [("worker", "job-a", "job-a"), ("host", "n7", "--host n7")])
+@pytest.mark.parametrize(("scope", "name", "arguments"), [("worker", "job-a", "worker/job-a"), ("host", "n7", "host/n7")])
 def test_task_with_drained_worker_suggests_resume_command(scope: str, name: str, arguments: str) -> None:
     suspension = SuspensionView(scope=scope, name=name, by="ada", at=NOW)
     drained = worker(state="drained", suspension=suspension, note="drained by ada")
     assert get_explanation(task(state=TaskState.READY, ready_at=NOW), workers=[drained]).endswith(
-        f": end the drain with `warrener workers resume {arguments}`, "
-        "or start one with `warrener serve job_submission`."
+        f": end the drain with `warrener resume {arguments}`, or start one with `warrener serve job_submission`."
     )
 
 

@@ -132,6 +132,6 @@ def test_dead_letters_are_counted_and_listed_by_reason(harness: EventsHarness) -
         )
     harness.transact(lambda tx: tx.write(changes))
     assert [(view.reason, view.count) for view in harness.client.list_dead_letter_reasons()] == [("b", 2), ("a", 1)]
-    newer, older = harness.client.list_dead_letters(reason="b")
+    newer, older = harness.client.get("dead-letters", reason="b")
     assert ("cannot be replayed" in newer.replay_problem, older.replay_problem) == (True, "")
-    assert harness.client.list_dead_letters(reason="b", before=newer.id) == [older]
+    assert harness.client.get("dead-letters", reason="b", before=newer.id) == [older]

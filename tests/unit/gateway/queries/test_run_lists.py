@@ -52,7 +52,7 @@ def test_wait_reason_is_that_of_the_blocked_task_inside_child_runs_and_maps(harn
 
 
 def test_wait_reason_refers_to_the_full_limit(harness: EventsHarness) -> None:
-    harness.client.set_limit("db", 0)
+    harness.client.apply({"limits": {"db": 0}})
     reason = get_reason(harness, harness.start_run({"a": call(limits=["db"])}))
     assert list_references(reason)[0] == ("limit", "db")
     assert "limit db" in reason.explanation
@@ -127,7 +127,7 @@ def test_run_is_idle_only_if_all_of_many_nested_runs_are(harness: EventsHarness,
 
 
 def test_list_of_tasks_has_the_wait_reasons_of_their_own_explanations(harness: EventsHarness) -> None:
-    harness.client.set_limit("db", 0)
+    harness.client.apply({"limits": {"db": 0}})
     tasks = {
         "limited": call(limits=["db"]),
         "stuck": call("absent.f"),

@@ -14,7 +14,8 @@ from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes.admin_files import get_scheduling_policy
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.kinds.limits import get_policy
 
 
 def test_every_priority_gets_minimum_share_of_starts_under_urgent_load() -> None:
@@ -275,7 +276,7 @@ def test_broken_strict_reserve_is_reported_until_restored(schedulers: int) -> No
             "g",
             shards=4,
         )
-        return asyncio.run(get_scheduling_policy(gateway)).broken_reserves
+        return asyncio.run(get_policy(KindRequest(gateway))).broken_reserves
 
     cluster.run_for(3)
     assert reported() == []

@@ -28,7 +28,8 @@ from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.schedules import SCHEDULE_ORIGIN, RunOrigin
 from warrener_services.gateway import deployments
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes import run_commands, run_revisions, runs, schedules
+from warrener_services.gateway.routes import deployments as deployment_routes
+from warrener_services.gateway.routes import run_commands, run_revisions, runs
 
 T = TypeVar("T")
 
@@ -123,9 +124,9 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
         assert by_origin[RunOrigin("backfill", "fill")] <= parallel
 
     workflow = {"workflow": "w", "tasks": tasks, "schedule": {"every": "20s", "overlap": overlap}, **top}
-    asyncio.run(schedules.deploy(DeployRequest(workflow=workflow, owner="me"), "default", gateway()))
+    asyncio.run(deployment_routes.deploy(DeployRequest(workflow=workflow, owner="me"), "default", gateway()))
     past = {"from": "2026-03-01T11:57:40Z", "to": "2026-03-01T11:59:10Z", "parallel": parallel, "id": "fill"}
-    asyncio.run(schedules.create_backfill(SCHEDULE_NAME, BackfillRequest(**past), gateway()))
+    asyncio.run(deployment_routes.create_backfill(SCHEDULE_NAME, BackfillRequest(**past), gateway()))
     with force_chunking(monkeypatch, max_tasks=seed % 2):
         for step in range(30):
             ids = [run.id for run in all_runs()]

@@ -9,9 +9,11 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SCHEDULE_NAME, SchedulesHarness
-from warrener.api.base import AttributedRequest
+from warrener.api.admin import PauseRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
-from warrener_services.gateway.routes import schedules as routes
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.kinds.runs import resume_backfill
+from warrener_services.gateway.routes import deployments as routes
 
 
 @pytest.fixture
@@ -83,7 +85,7 @@ def test_backfill_has_own_order_and_is_paused_independently(schedules_harness: S
         schedules_harness.finish_calls()
         assert schedules_harness.get_backfill(backfill).started == started
     with pytest.raises(ConflictError, match="has already ended"):
-        run_sync(routes.resume_backfill(backfill.id, schedules_harness.gateway))
+        run_sync(resume_backfill(KindRequest(schedules_harness.gateway, backfill.id), PauseRequest()))
 
 
 def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: SchedulesHarness) -> None:
@@ -98,7 +100,7 @@ def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: 
 
 def test_backfill_is_cancelled_when_workflow_is_undeployed(schedules_harness: SchedulesHarness) -> None:
     backfill = schedules_harness.backfill("2025-01-01", "2025-01-09")
-    run_sync(routes.undeploy(SCHEDULE_NAME, AttributedRequest(), schedules_harness.gateway))
+    run_sync(routes.undeploy(SCHEDULE_NAME, "me", schedules_harness.gateway))
     schedules_harness.advance_to("2025-03-20T00:00Z")
     assert (schedules_harness.list_occurrences(), schedules_harness.get_backfill(backfill).state) == ([], "cancelled")
 

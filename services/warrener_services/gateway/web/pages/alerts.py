@@ -6,9 +6,12 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request, Response
 
+from warrener.api.alerts import DeadLetterQuery
 from warrener.core.field_types import SanitizeForStorage
 from warrener.scheduling.alerts import Severity
-from warrener_services.gateway.routes import alerts, dead_letters
+from warrener_services.gateway.kinds import dead_letters
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.routes import alerts, monitoring
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.web.rendering import render
 
@@ -58,11 +61,13 @@ async def show_dead_letters(
     before: _BeforeParam = None,
 ) -> Response:
     """Show the most frequent reasons, and a page of all dead letters or of those with one reason."""
-    found = await dead_letters.list_dead_letters(gateway, _PAGE_SIZE + 1, reason or None, before)
+    found = await dead_letters.list_dead_letters(
+        KindRequest(gateway), DeadLetterQuery(limit=_PAGE_SIZE + 1, reason=reason or None, before=before)
+    )
     return render(
         request,
         "dead_letters.html",
-        reasons=await dead_letters.list_dead_letter_reasons(gateway, _LISTED_REASONS),
+        reasons=await monitoring.list_dead_letter_reasons(gateway, _LISTED_REASONS),
         dead_letters=found[:_PAGE_SIZE],
         has_more=len(found) > _PAGE_SIZE,
         is_first_page=before is None,
@@ -71,8 +76,8 @@ async def show_dead_letters(
 
 
 @router.get("/dead-letters/{dead_letter_id}")
-async def show_dead_letter(
-    request: Request, dead_letter_id: dead_letters.DeadLetterIdParam, gateway: GatewayDep
-) -> Response:
+async def show_dead_letter(request: Request, dead_letter_id: str, gateway: GatewayDep) -> Response:
     """Show a dead letter with its headers and its body."""
-    return render(request, "dead_letter.html", letter=await dead_letters.get_dead_letter(dead_letter_id, gateway))
+    return render(
+        request, "dead_letter.html", letter=await dead_letters.get_dead_letter(KindRequest(gateway, dead_letter_id))
+    )

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from fastapi import APIRouter, Request, Response
 
+from warrener_services.gateway.kinds import circuits, limits
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.kinds.targets import list_targets
 from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import load_run_views
-from warrener_services.gateway.routes import admin_files, circuits, cluster_status, limits, monitoring
+from warrener_services.gateway.routes import cluster_status, monitoring
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.web.pages.workers import PAGE_SIZE, load_worker_page
 from warrener_services.gateway.web.rendering import render
@@ -18,10 +21,10 @@ router = APIRouter()
 async def show_queues(request: Request, gateway: GatewayDep, search: str = "") -> Response:
     """Show the queues, limits, fair shares and targets whose names contain `search`, the most contended first."""
     text = search.strip().lower()
-    policy, targets = await admin_files.get_scheduling_policy(gateway), await admin_files.get_targets(gateway)
+    policy, targets = await limits.get_policy(KindRequest(gateway)), await list_targets(KindRequest(gateway))
     may_see_circuits = is_allowed(current_access.get().caller, "GET /api/v1/circuits")
-    all_circuits = await circuits.list_circuits(gateway) if may_see_circuits else []
-    found_limits = [limit for limit in await limits.list_limits(gateway) if text in limit.name.lower()]
+    all_circuits = await circuits.list_circuits(KindRequest(gateway)) if may_see_circuits else []
+    found_limits = [limit for limit in await limits.list_limits(KindRequest(gateway)) if text in limit.name.lower()]
     return render(
         request,
         "queues.html",
@@ -42,7 +45,7 @@ async def show_queue(request: Request, name: str, gateway: GatewayDep) -> Respon
     """Show a queue with its workers. A queue exists only while it has tasks or workers, so any name has a page."""
     queue = next((queue for queue in await monitoring.list_queues(gateway) if queue.name == name), None)
     workers = [worker for worker in await cluster_status.list_workers(gateway) if name in worker.task_queues]
-    shares = (await admin_files.get_scheduling_policy(gateway)).shares
+    shares = (await limits.get_policy(KindRequest(gateway))).shares
     return render(
         request,
         "queue.html",
@@ -55,8 +58,8 @@ async def show_queue(request: Request, name: str, gateway: GatewayDep) -> Respon
 
 
 @router.get("/limits/{name}")
-async def show_limit(request: Request, name: limits.LimitNameParam, gateway: GatewayDep) -> Response:
+async def show_limit(request: Request, name: str, gateway: GatewayDep) -> Response:
     """Show who holds a limit, and who waits for it."""
-    limit = await limits.get_limit(name, gateway)
+    limit = await limits.get_limit(KindRequest(gateway, name))
     runs = await gateway.read(lambda tx: load_run_views(tx, {task.run for task in (*limit.held_by, *limit.next)}))
     return render(request, "limit.html", limit=limit, runs=runs)

@@ -11,7 +11,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
 from warrener.db.rows.schedules import build_schedule_name
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
-from warrener_services.gateway.routes import runs, schedules, workflows
+from warrener_services.gateway.routes import deployments, runs, workflows
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 from warrener_services.gateway.web.rendering import render
 
@@ -49,7 +49,7 @@ async def show_workflow(
     query = runs.ListRunsRequest(workflow=name, limit=_LISTED_RUNS, progress=is_listed, wait_reason=is_listed)
     history = None
     if view == "history" and workflow.deployment:
-        history = await schedules.list_occurrences(build_schedule_name(project, name), gateway, before)
+        history = await deployments.list_occurrences(build_schedule_name(project, name), gateway, before)
     return render(
         request,
         "workflow.html",
@@ -85,7 +85,7 @@ async def show_backfill_form(request: Request, name: _NameParam, project: Projec
         flags = {flag: flag == mode for flag in _BACKFILL_MODES}
         try:
             options = parse_query(BackfillRequest, {**given, **flags, "dry_run": True})
-            preview = await schedules.create_backfill(schedule_name, options, gateway)
+            preview = await deployments.create_backfill(schedule_name, options, gateway)
         except (MalformedRequestError, InvalidWorkflowError) as error:
             problems = tuple(error.problems)
     return render(

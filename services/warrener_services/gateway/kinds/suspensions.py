@@ -1,14 +1,10 @@
-"""Routes to drain workers, hosts and targets so that they get no new work, and to pause groups of tasks."""
+"""The kinds whose pause is a suspension: groups of workers, which are drained, and groups of tasks."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Sequence
-from typing import Annotated
+from typing import cast, get_args
 
-from fastapi import Path
-
-from warrener.api.admin import SuspensionRequest, SuspensionView
+from warrener.api.admin import PauseRequest, SuspensionRequest, SuspensionView
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import is_valid_name
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
@@ -16,62 +12,60 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, SuspensionScope, list_worker_suspension_keys
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
-from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.kinds.base import (
+    KindRequest,
+    handles,
+    wait_for_schedulers,
+)
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.queries.visibility import list_visible_suspensions
-from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = create_router(prefix="/suspensions", tags=["suspensions"])
-
-_LIST_COMMANDS = {"target": "admin targets", "class": "admin policy", "limit": "admin limits"}
-NameParam = Annotated[
-    str, Path(max_length=200, description="The name of the worker, host, target or other item in this scope.")
-]
+_LIST_COMMANDS = {"target": "admin get targets", "class": "admin get policy", "limit": "admin get limits"}
 
 
-@router.get("", summary="List drains and pauses")
-async def list_suspensions(gateway: GatewayDep) -> list[SuspensionView]:
+@handles("list", "suspension")
+async def list_suspensions(request: KindRequest) -> list[SuspensionView]:
     """List the drains and pauses that are active or scheduled."""
     return build_views(
-        await gateway.read(lambda tx: list_visible_suspensions(tx, gateway.clock.now())), SuspensionView.from_row
+        await request.gateway.read(lambda tx: list_visible_suspensions(tx, request.gateway.clock.now())),
+        SuspensionView.from_row,
     )
 
 
-@router.put("/{scope}/{name}", summary="Drain workers, or pause tasks")
-async def suspend(
-    scope: SuspensionScope, name: NameParam, request: SuspensionRequest, gateway: GatewayDep
-) -> SuspensionView:
+@handles("pause", *get_args(SuspensionScope))
+async def suspend(request: KindRequest, fields: SuspensionRequest) -> SuspensionView:
     """Stop dispatching new work to the given workers, or stop dispatching the given group of tasks.
 
     Running attempts continue until they finish. The response is sent once the suspension is committed, and it
     persists across restarts. The schedulers notify the workers within about a second.
     """
+    gateway, scope, name = request.gateway, cast("SuspensionScope", request.kind), request.name
     known = await _list_valid_names(gateway, scope, name)
     if name not in known:
         list_command = _LIST_COMMANDS.get(scope, "workers")
         hint = suggest_name(name, known) or f"; see `warrener {list_command}`"
         raise NotFoundError(f"unknown {scope} {format_name(name)!r}{hint}")
-    row = SuspensionRow(
-        scope, name, request.by, request.reason, gateway.clock.now(), request.begins_at, request.ends_at
-    )
-    if request.ends_at is not None and request.ends_at <= max(row.at, request.begins_at or row.at):
+    row = SuspensionRow(scope, name, fields.by, fields.reason, gateway.clock.now(), fields.begins_at, fields.ends_at)
+    if fields.ends_at is not None and fields.ends_at <= max(row.at, fields.begins_at or row.at):
         raise InvalidWorkflowError(["the end time must be in the future and after the start time"])
     await gateway.write(lambda tx: tx.suspensions.set(row))
     if scope not in WORKER_SCOPES:
-        await asyncio.sleep(PROPAGATION_DELAY_S)
+        await wait_for_schedulers()
     return SuspensionView.from_row(row)
 
 
-@router.delete("/{scope}/{name}", summary="End a drain or pause")
-async def end_suspension(scope: SuspensionScope, name: NameParam, gateway: GatewayDep) -> SuspensionView:
+@handles("resume", *get_args(SuspensionScope))
+async def end_suspension(request: KindRequest, _fields: PauseRequest) -> SuspensionView:
     """End a drain or pause. The response is sent once this is committed, and dispatching resumes in about a second."""
-    known = {(row.scope, row.name): row for row in await gateway.read(lambda tx: tx.suspensions.list_all())}
-    row = known.get((scope, name))
-    if row is None and scope not in ("worker", "host", "target"):
-        raise NotFoundError(f"{scope} {format_name(name)!r} is not paused; `warrener admin policy` lists the pauses")
-    if row is None:
-        raise NotFoundError(f"{scope} {format_name(name)!r} is not drained{_suggest_drain(scope, name, list(known))}")
-    await gateway.write(lambda tx: tx.suspensions.delete(scope, name))
+    known = {f"{row.scope}/{row.name}": row for row in await request.gateway.read(lambda tx: tx.suspensions.list_all())}
+    reference = f"{request.kind}/{request.name}"
+    if (row := known.get(reference)) is None:
+        raise NotFoundError(
+            f"{format_name(reference)} is not paused; `warrener admin get suspensions` lists what is"
+            f"{suggest_name(reference, known)}"
+        )
+    await request.gateway.write(lambda tx: tx.suspensions.delete(row.scope, row.name))
     return SuspensionView.from_row(row)
 
 
@@ -101,14 +95,3 @@ async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, nam
         raise NotFoundError(f"{format_name(name)!r} is not a valid {scope} name: use only a-z, 0-9, _ and -")
     kinds = [kind.value for kind in TaskKind if kind not in WORKERLESS_KINDS]
     return {"class": [*files.scheduling.classes], "kind": kinds}.get(scope, [name])
-
-
-def _suggest_drain(scope: SuspensionScope, name: str, drained: Sequence[tuple[str, str]]) -> str:
-    """Return a hint for a user who tried to end a drain that does not exist, such as a similar name."""
-    if scope == "target":
-        return "; see `warrener admin targets list`"
-    other = "host" if scope == "worker" else "worker"
-    if (other, name) in drained:
-        return f"; the {other} with that name is drained: {'add' if other == 'host' else 'omit'} --host"
-    hint = suggest_name(name, [drained_name for kind, drained_name in drained if kind == scope])
-    return hint or ("; nothing is currently drained" if not drained else "; `warrener workers` shows what is drained")

@@ -1,4 +1,4 @@
-"""Routes to inspect, replay and delete dead letters, which are messages that could not be processed.
+"""Dead letters, which are messages that could not be processed.
 
 Any client that may publish to the broker can create a dead letter with a forged origin. Only messages that a scheduler
 received from its own queues can therefore be replayed. A replayed message is routed according to its kind, and never to
@@ -8,25 +8,26 @@ an address from its headers.
 from __future__ import annotations
 
 import re
-from typing import Annotated
 
-from fastapi import Path, Query
-
-from warrener.api.alerts import DeadLetterDetailView, DeadLetterReasonView, DeadLetterView
-from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.admin import ObjectChange
+from warrener.api.alerts import DeadLetterDetailView, DeadLetterQuery, DeadLetterView
+from warrener.api.datasets_and_events import AffectedCountResponse
 from warrener.broker.base import Message
 from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE, UPSTREAM_EXCHANGE_PREFIX
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.field_types import SanitizeForStorage
 from warrener.core.ids import new_token
 from warrener.core.pools import qualify_name, split_name
+from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.kinds.base import (
+    KindRequest,
+    handles,
+)
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
 _MAX_BODY_PREVIEW_BYTES = 64 * 1024
 _SECRET_HEADERS = frozenset({"signature"})
@@ -44,7 +45,7 @@ def build_replay_message(dead_letter: DeadLetterRow, message_id: str) -> Message
     if dead_letter.exchange == DEAD_LETTER_EXCHANGE:
         raise ConflictError(
             f"message {dead_letter.id} cannot be replayed: it was not dead-lettered by a scheduler, so its "
-            "origin cannot be verified. Inspect it with `warrener admin dead-letters show`, "
+            "origin cannot be verified. Inspect it with `warrener admin get dead-letter/ID`, "
             "and have its sender send it again"
         )
     exchange, key = _get_replay_route(dead_letter)
@@ -85,59 +86,40 @@ def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
     return DeadLetterDetailView(**build_dead_letter_view(message).model_dump(), headers=headers, body=body)
 
 
-router = create_router(prefix="/dead-letters", tags=["dead letters"])
-
-DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The dead letter's ID.")]
-
-
-@router.get("", summary="List dead letters, newest first")
-async def list_dead_letters(
-    gateway: GatewayDep,
-    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100,
-    reason: Annotated[
-        Annotated[str, SanitizeForStorage] | None, Query(description="Only dead letters with this reason.")
-    ] = None,
-    before: Annotated[int | None, Query(ge=1, le=2**62, description="Only dead letters with a lower ID.")] = None,
-) -> list[DeadLetterView]:
+@handles("list", "dead-letter")
+async def list_dead_letters(request: KindRequest, query: DeadLetterQuery) -> list[DeadLetterView]:
     """List dead letters, newest first. A dead letter is a message that could not be processed."""
-    rows = await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(limit, reason, before))
+    rows = await request.gateway.read(
+        lambda tx: tx.diagnostics.list_dead_letters(query.limit, query.reason, query.before)
+    )
     return build_views(rows, build_dead_letter_view)
 
 
-@router.get("/reasons", summary="Count dead letters by reason")
-async def list_dead_letter_reasons(
-    gateway: GatewayDep, limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100
-) -> list[DeadLetterReasonView]:
-    """List the reasons of the dead letters, most frequent first."""
-    rows = await gateway.read(lambda tx: tx.diagnostics.count_dead_letters_by_reason(limit))
-    return build_views(rows, DeadLetterReasonView.from_row)
-
-
-@router.get("/{dead_letter_id}", summary="Get a dead letter")
-async def get_dead_letter(dead_letter_id: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterDetailView:
+@handles("get", "dead-letter")
+async def get_dead_letter(request: KindRequest) -> DeadLetterDetailView:
     """Return a dead letter, with up to 64 KiB of its body as text, and with signatures hidden in its headers."""
-    return build_dead_letter_detail(await _load_dead_letter(gateway, dead_letter_id))
+    return build_dead_letter_detail(await _load_dead_letter(request))
 
 
-@router.post("/{dead_letter_id}/replay", summary="Replay a dead letter")
-async def replay_dead_letter(dead_letter_id: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
+@handles("replay", "dead-letter")
+async def replay_dead_letter(request: KindRequest) -> AffectedCountResponse:
     """Publish a dead letter again, and delete it once the broker has accepted it.
 
     The message is routed according to its kind, and its receivers detect duplicates. Only messages that a scheduler
     itself dead-lettered can be replayed, because the origin of other messages cannot be verified.
     """
-    dead_letter = await _load_dead_letter(gateway, dead_letter_id)
-    await gateway.broker.publish(build_replay_message(dead_letter, new_token(gateway.rng)))
-    await _remove_dead_letter(gateway, dead_letter, "was replayed")
-    return build_dead_letter_view(dead_letter)
+    dead_letter = await _load_dead_letter(request)
+    await request.gateway.broker.publish(build_replay_message(dead_letter, new_token(request.gateway.rng)))
+    await _remove_dead_letter(request.gateway, dead_letter, "was replayed")
+    return AffectedCountResponse(count=1)
 
 
-@router.delete("/{dead_letter_id}", summary="Delete a dead letter")
-async def delete_dead_letter(dead_letter_id: DeadLetterIdParam, gateway: GatewayDep) -> DeadLetterView:
+@handles("delete", "dead-letter")
+async def delete_dead_letter(request: KindRequest) -> ObjectChange:
     """Delete a dead letter permanently."""
-    message = await _load_dead_letter(gateway, dead_letter_id)
-    await _remove_dead_letter(gateway, message, "was deleted")
-    return build_dead_letter_view(message)
+    message = await _load_dead_letter(request)
+    await _remove_dead_letter(request.gateway, message, "was deleted")
+    return request.describe_deletion()
 
 
 async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, outcome: str) -> None:
@@ -157,8 +139,13 @@ async def _remove_dead_letter(gateway: GatewayContext, message: DeadLetterRow, o
     await gateway.write(work)
 
 
-async def _load_dead_letter(gateway: GatewayContext, dead_letter_id: int) -> DeadLetterRow:
-    message = await gateway.read(lambda tx: tx.diagnostics.get_dead_letter(dead_letter_id))
+async def _load_dead_letter(request: KindRequest) -> DeadLetterRow:
+    is_number = re.fullmatch(r"[0-9]{1,18}", request.name)
+    message = (
+        await request.gateway.read(lambda tx: tx.diagnostics.get_dead_letter(int(request.name))) if is_number else None
+    )
     if message is None:
-        raise NotFoundError(f"there is no dead letter {dead_letter_id}; `warrener admin dead-letters list` lists them")
+        raise NotFoundError(
+            f"there is no dead letter {format_name(request.name)}; `warrener admin get dead-letters` lists them"
+        )
     return message

@@ -1,0 +1,316 @@
+"""The registry of the kinds of objects that are addressed as `KIND/NAME`, and of the verbs that each one supports.
+
+The gateway derives its routes and their permissions from this registry, and the client and the CLI their requests. A
+new kind needs an entry here, and a function for each of its verbs in the gateway's `kinds` package.
+
+Models are named instead of imported, because the CLI reads this module for its help, which must not wait for pydantic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from importlib import import_module
+from types import GenericAlias
+from typing import Any, Literal, NamedTuple
+
+from warrener.core.errors import InvalidRequestError
+from warrener.core.users import Role
+
+Verb = Literal["list", "get", "apply", "delete", "pause", "resume", "history", "replay", "discard"]
+
+_METHODS = {"list": "GET", "get": "GET", "history": "GET", "apply": "PUT", "delete": "DELETE"}
+
+
+class Operation(NamedTuple):
+    """One verb of one kind. Models are written as `MODULE:CLASS`, and a list of them as `[MODULE:CLASS]`.
+
+    Attributes:
+        role: The lowest role that may use the verb.
+        response: The model of the response.
+        request: The model of the body or, for a verb that only reads, of the query.
+        is_idempotent: Whether a client may repeat a request whose outcome it does not know.
+        status: The HTTP status of a successful response.
+    """
+
+    role: Role
+    response: str
+    request: str | None = None
+    is_idempotent: bool = True
+    status: int = 200
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectKind:
+    """A kind of object, such as a limit or a schedule.
+
+    Attributes:
+        name: The `KIND` in `KIND/NAME`.
+        plural: The name of the REST collection, and of the kind's section in a file for `apply`. It equals `name` if
+            there is only one object, which then has no name.
+        scope: Where a name is unique, and where the caller needs the role: in the `installation`, in the selected
+            `project`, or in the project of the `object`, whose name is a global ID.
+        operations: The verbs that the kind supports.
+        pause_effect: What a pause does, as a sentence for users.
+        shorthand: The field that a definition sets if it is a single value instead of a mapping.
+        other_sections: Further top-level keys of a file that the kind's `apply` reads.
+        needs_scheduler: Whether a change can set runs to work, so that a local server must have a scheduler for it.
+    """
+
+    name: str
+    plural: str
+    scope: Literal["installation", "project", "object"]
+    operations: Mapping[Verb, Operation]
+    pause_effect: str = ""
+    shorthand: str | None = None
+    other_sections: tuple[str, ...] = ()
+    needs_scheduler: bool = False
+
+    @property
+    def is_singleton(self) -> bool:
+        """Whether there is only one object of this kind."""
+        return self.name == self.plural
+
+    @property
+    def path_parameter(self) -> str:
+        """The path parameter for an object's name. Authorization recognizes global IDs by it."""
+        return self.name if self.scope == "object" else "name"
+
+    @property
+    def path_pattern(self) -> str:
+        """A regular expression for the paths of all verbs, without the first slash."""
+        return "|".join(dict.fromkeys("/".join(self.get_route(verb, "[^/]+")[1]) for verb in self.operations))
+
+    def get_route(self, verb: Verb, name: str | None = None) -> tuple[str, list[str]]:
+        """Return a verb's HTTP method and path segments. Without `name`, the path has a placeholder for it."""
+        segments = [self.plural]
+        if verb != "list" and not self.is_singleton:
+            segments.append(f"{{{self.path_parameter}}}" if name is None else name)
+        if verb not in ("list", "get", "apply", "delete"):
+            segments.append(verb)
+        return _METHODS.get(verb, "POST"), segments
+
+
+def load_model(name: str) -> Any:
+    """Import a model that an `Operation` names."""
+    module, _, attribute = name.strip("[]").partition(":")
+    model = getattr(import_module(f"warrener.{module}"), attribute)
+    return GenericAlias(list, model) if name.startswith("[") else model
+
+
+def _build_pause_verbs(role: Role, response: str, **options: Any) -> dict[Verb, Operation]:
+    operation = Operation(role, response, "api.admin:PauseRequest", **options)
+    return {"pause": operation, "resume": operation}
+
+
+def _build_read_verbs(role: Role, listed: str, single: str, query: str | None = None) -> dict[Verb, Operation]:
+    return {"list": Operation(role, listed, query), "get": Operation(role, single)}
+
+
+def _build_write_verbs(role: Role, definition: str) -> dict[Verb, Operation]:
+    return {
+        "apply": Operation(role, "api.admin:ApplyResponse", definition),
+        "delete": Operation(role, "api.admin:ObjectChange", is_idempotent=False),
+    }
+
+
+_EVENTS = "api.datasets_and_events"
+_SUSPENSION_VERBS: dict[Verb, Operation] = {
+    "pause": Operation(Role.ADMIN, "api.admin:SuspensionView", "api.admin:SuspensionRequest"),
+    "resume": Operation(Role.ADMIN, "api.admin:SuspensionView", "api.admin:PauseRequest", is_idempotent=False),
+}
+_CONSUMER_VERBS: dict[Verb, Operation] = {
+    **_build_read_verbs(
+        Role.VIEWER, f"[{_EVENTS}:EventConsumerView]", f"{_EVENTS}:EventConsumerView", "api.base:NamePageQuery"
+    ),
+    **_build_pause_verbs(Role.MAINTAINER, f"{_EVENTS}:EventConsumerView"),
+    "history": Operation(Role.VIEWER, f"[{_EVENTS}:EventDeliveryView]", f"{_EVENTS}:EventHistoryQuery"),
+    "replay": Operation(Role.MAINTAINER, f"{_EVENTS}:AffectedCountResponse", f"{_EVENTS}:EventConsumerActionRequest"),
+    "discard": Operation(Role.MAINTAINER, f"{_EVENTS}:AffectedCountResponse", f"{_EVENTS}:EventConsumerActionRequest"),
+}
+
+_KINDS = (
+    ObjectKind(
+        "run",
+        "runs",
+        "object",
+        _build_pause_verbs(Role.SUBMITTER, "api.runs:RunCommandResponse", is_idempotent=False, status=202),
+        "It starts no new tasks.",
+        needs_scheduler=True,
+    ),
+    ObjectKind(
+        "schedule",
+        "schedules",
+        "project",
+        _build_pause_verbs(Role.MAINTAINER, "api.schedules:ScheduleView"),
+        "It starts no new runs, but its backfills continue.",
+    ),
+    ObjectKind(
+        "schedule-label",
+        "schedule-labels",
+        "project",
+        _build_pause_verbs(Role.MAINTAINER, "[api.schedules:ScheduleView]"),
+        "The schedules with this label start no new runs.",
+    ),
+    ObjectKind(
+        "backfill",
+        "backfills",
+        "object",
+        _build_pause_verbs(Role.MAINTAINER, "api.schedules:BackfillView"),
+        "It starts no new runs.",
+        needs_scheduler=True,
+    ),
+    ObjectKind("trigger", "triggers", "project", _CONSUMER_VERBS, "Its events are queued.", needs_scheduler=True),
+    ObjectKind(
+        "source",
+        "sources",
+        "project",
+        _CONSUMER_VERBS | _build_write_verbs(Role.MAINTAINER, "workflows.spec.triggers:EventSourceSpec"),
+        "Its events are queued.",
+        needs_scheduler=True,
+    ),
+    ObjectKind(
+        "subscription",
+        "subscriptions",
+        "project",
+        _build_read_verbs(Role.VIEWER, f"[{_EVENTS}:SubscriptionView]", f"{_EVENTS}:SubscriptionView")
+        | _build_write_verbs(Role.MAINTAINER, f"{_EVENTS}:SubscriptionRequest"),
+    ),
+    ObjectKind("worker", "workers", "installation", _SUSPENSION_VERBS, "It gets no new tasks."),
+    ObjectKind("host", "hosts", "installation", _SUSPENSION_VERBS, "Its present and future workers get no new tasks."),
+    ObjectKind("site", "sites", "installation", _SUSPENSION_VERBS, "Its workers get no new tasks."),
+    ObjectKind(
+        "target",
+        "targets",
+        "installation",
+        _build_read_verbs(Role.VIEWER, "api.admin:TargetsFileView", "api.admin:TargetDetailView")
+        | _build_write_verbs(Role.ADMIN, "workflows.targets_config:TargetSpec")
+        | _SUSPENSION_VERBS,
+        "It gets no new jobs.",
+        other_sections=("allow_any_options",),
+    ),
+    ObjectKind(
+        "application",
+        "applications",
+        "installation",
+        _build_read_verbs(Role.VIEWER, "[api.admin:ApplicationView]", "api.admin:ApplicationView")
+        | _build_write_verbs(Role.ADMIN, "workflows.targets_config:ApplicationSpec"),
+    ),
+    ObjectKind(
+        "circuit",
+        "circuits",
+        "installation",
+        _build_read_verbs(Role.ADMIN, f"[{_EVENTS}:CircuitBreakerView]", f"{_EVENTS}:CircuitBreakerView")
+        | _build_pause_verbs(Role.ADMIN, f"{_EVENTS}:CircuitBreakerView", is_idempotent=False),
+        "The circuit breaker is open, so its tasks wait.",
+    ),
+    ObjectKind(
+        "limit",
+        "limits",
+        "installation",
+        _build_read_verbs(Role.VIEWER, "[api.admin:LimitView]", "api.admin:LimitDetailView")
+        | _build_write_verbs(Role.ADMIN, "api.admin:LimitDefinition")
+        | _SUSPENSION_VERBS,
+        "Tasks that use it do not start.",
+        shorthand="maximum",
+    ),
+    ObjectKind(
+        "policy",
+        "policy",
+        "installation",
+        {
+            "get": Operation(Role.ADMIN, "api.admin:SchedulingPolicyView"),
+            **_build_write_verbs(Role.ADMIN, "workflows.scheduling_policy:SchedulingPolicy"),
+        },
+    ),
+    ObjectKind(
+        "setting",
+        "settings",
+        "installation",
+        _build_read_verbs(Role.ADMIN, "[api.admin:ConfigValueView]", "api.admin:ConfigValueView")
+        | _build_write_verbs(Role.ADMIN, "api.admin:SettingDefinition"),
+        shorthand="value",
+    ),
+    ObjectKind("workflow", "workflows", "installation", _SUSPENSION_VERBS, "Its tasks do not start, in any project."),
+    ObjectKind("class", "classes", "installation", _SUSPENSION_VERBS, "Its tasks do not start."),
+    ObjectKind("kind", "task-kinds", "installation", _SUSPENSION_VERBS, "Tasks of this kind do not start."),
+    ObjectKind("owner", "owners", "installation", _SUSPENSION_VERBS, "The owner's tasks do not start."),
+    ObjectKind("project", "projects", "installation", _SUSPENSION_VERBS, "Its tasks do not start."),
+    ObjectKind(
+        "suspension", "suspensions", "installation", {"list": Operation(Role.VIEWER, "[api.admin:SuspensionView]")}
+    ),
+    ObjectKind(
+        "dead-letter",
+        "dead-letters",
+        "installation",
+        {
+            **_build_read_verbs(
+                Role.ADMIN,
+                "[api.alerts:DeadLetterView]",
+                "api.alerts:DeadLetterDetailView",
+                "api.alerts:DeadLetterQuery",
+            ),
+            "replay": Operation(Role.ADMIN, f"{_EVENTS}:AffectedCountResponse", is_idempotent=False),
+            "delete": Operation(Role.ADMIN, "api.admin:ObjectChange", is_idempotent=False),
+        },
+        needs_scheduler=True,
+    ),
+)
+KINDS: Mapping[str, ObjectKind] = {kind.name: kind for kind in _KINDS}
+"""All kinds by name. A file's sections are applied in this order, so a kind follows those that it refers to."""
+
+
+def list_kinds(*verbs: Verb) -> list[ObjectKind]:
+    """Return the kinds that support at least one of the verbs."""
+    return [kind for kind in KINDS.values() if kind.operations.keys() & verbs]
+
+
+class ObjectReference(NamedTuple):
+    """A verb with its object. The name is empty for a list, and for the only object of its kind."""
+
+    verb: Verb
+    kind: ObjectKind
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind.name}/{self.name}" if self.name else self.kind.name
+
+    @property
+    def operation(self) -> Operation:
+        """The role and the models of the verb."""
+        return self.kind.operations[self.verb]
+
+    @property
+    def request_fields(self) -> set[str]:
+        """The names of the fields that a request may have."""
+        return {*load_model(self.operation.request).model_fields} if self.operation.request else set()
+
+
+def parse_reference(verb: Verb, text: str) -> ObjectReference:
+    """Parse `KIND/NAME`, in which the kind may be plural.
+
+    For `get`, a kind without a name means the list. For a verb of runs, text without a kind is a run ID or `last`.
+
+    Raises:
+        InvalidRequestError: If the kind is unknown or lacks the verb, or if the name is missing or not allowed.
+    """
+    from warrener.core.validation_messages import format_name, suggest_name
+
+    word, slash, name = text.partition("/")
+    kind = next((kind for kind in KINDS.values() if word in (kind.name, kind.plural)), None)
+    if kind is None and not slash and verb in KINDS["run"].operations:
+        return ObjectReference(verb, KINDS["run"], text)
+    valid = [item.name for item in (list_kinds("get", "list") if verb == "get" else list_kinds(verb))]
+    hint = f"the kinds for {verb} are {', '.join(valid)}"
+    if kind is None:
+        raise InvalidRequestError(f"there is no kind {format_name(word)!r}; {hint}{suggest_name(word, valid)}")
+    if kind.name not in valid:
+        verbs = dict.fromkeys("get" if other == "list" else other for other in kind.operations)
+        raise InvalidRequestError(f"the kind {kind.name} supports only {', '.join(verbs)}; {hint}")
+    if verb == "get" and not slash and not kind.is_singleton:
+        return ObjectReference("list", kind, "")
+    if slash and (kind.is_singleton or verb not in kind.operations):
+        raise InvalidRequestError(f"the kind {kind.name} takes no name; write only {kind.plural}")
+    if not name and not kind.is_singleton:
+        raise InvalidRequestError(f"specify which {kind.name}, as in {kind.name}/NAME")
+    return ObjectReference(verb, kind, name)

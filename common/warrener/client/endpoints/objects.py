@@ -1,0 +1,129 @@
+"""The client methods for objects that are addressed as `KIND/NAME`. `warrener.api.kinds` lists the kinds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import Any, cast
+
+from warrener.api.admin import ApplyResponse, ObjectChange
+from warrener.api.datasets_and_events import AffectedCountResponse, EventDeliveryView
+from warrener.api.kinds import Verb, load_model, parse_reference
+from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.requests import HttpRequest, build_path
+from warrener.core.errors import InvalidRequestError
+from warrener.core.json_utils import Json
+
+
+class ObjectApi(ClientApiBase):
+    """The verbs that several kinds of objects have in common.
+
+    Each method raises `InvalidRequestError` if the kind is unknown or lacks the verb, and `NotFoundError` if the object
+    does not exist. `project` selects the project of schedules, triggers, sources and subscriptions.
+    """
+
+    async def get(self, /, reference: str, *, project: str | None = None, **query: Any) -> Any:
+        """Return an object, such as `limit/gpu` or `policy`, or all objects of a kind, such as `limits`.
+
+        Args:
+            reference: `KIND/NAME` or `KIND`.
+            project: The project, if it is not the default project.
+            **query: For `sources` and `triggers`, which come in pages of 200, the name `after` which to start. For
+                `dead-letters`, a `limit`, a `reason`, and the ID `before` which to start.
+
+        Returns:
+            The kind's model, such as `LimitDetailView`, or a list of models. `targets` gives one `TargetsFileView`.
+        """
+        return await self._send_verb("get", reference, project, **query)
+
+    async def apply(
+        self, file: Mapping[str, Json], *, project: str | None = None, dry_run: bool = False
+    ) -> ApplyResponse:
+        """Create or replace objects, either all or none. Objects that `file` does not name are left alone.
+
+        Args:
+            file: Definitions by section and name, such as `{"limits": {"gpu": 4}, "settings": {"log": "debug"}}`.
+            project: The project of the sources and subscriptions, if it is not the default project.
+            dry_run: Whether to only report what would change.
+
+        Raises:
+            InvalidWorkflowError: If a definition is invalid. Each problem starts with its path in `file`.
+        """
+        body = {"by": self._owner, "file": dict(file), "dry_run": dry_run}
+        return await self._post(ApplyResponse, "/apply", body, project=project)
+
+    async def delete(self, reference: str, *, project: str | None = None) -> ObjectChange:
+        """Delete an object, such as `limit/gpu`. Raise `ConflictError` if a source or a target is still needed."""
+        return cast("ObjectChange", await self._send_verb("delete", reference, project))
+
+    async def pause(
+        self,
+        reference: str,
+        *,
+        reason: str = "",
+        project: str | None = None,
+        begins_at: datetime | None = None,
+        ends_at: datetime | None = None,
+    ) -> Any:
+        """Keep an object from starting or receiving new work. Work that has started continues.
+
+        Args:
+            reference: A run ID, `last`, or `KIND/NAME`, such as `schedule/nightly` or `host/node7`.
+            reason: The reason to show to other users. Backfills, triggers and sources do not record it.
+            project: The project, if it is not the default project.
+            begins_at: For a group of workers or tasks, the time at which the pause begins. The default is now.
+            ends_at: For such a group, the time at which the pause ends by itself.
+
+        Returns:
+            The object's model, such as `ScheduleView`, or a `SuspensionView` for a group of workers or tasks.
+        """
+        period = {"begins_at": begins_at and begins_at.isoformat(), "ends_at": ends_at and ends_at.isoformat()}
+        return await self._send_verb("pause", reference, project, reason=reason, **period)
+
+    async def resume(self, reference: str, *, reason: str = "", project: str | None = None) -> Any:
+        """End a pause, and return the same model as `pause`. Only a run records the `reason`."""
+        return await self._send_verb("resume", reference, project, reason=reason)
+
+    async def list_history(
+        self, /, reference: str, *, project: str | None = None, **query: Any
+    ) -> list[EventDeliveryView]:
+        """Return the latest events of `source/NAME` or `trigger/WORKFLOW`, with their outcomes.
+
+        `query` may contain an `outcome`, a `limit`, and the offset `before` which to start.
+        """
+        return [*await self._send_verb("history", reference, project, **query)]
+
+    async def replay(
+        self, reference: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Process the dead letters of a source or trigger again, or publish the message `dead-letter/ID` again.
+
+        `offsets` selects the dead letters of a source or trigger. Without offsets, the first 10,000 are selected.
+        """
+        return cast(
+            "AffectedCountResponse", await self._send_verb("replay", reference, project, offsets=[*offsets] or None)
+        )
+
+    async def discard(
+        self, reference: str, *, offsets: Iterable[int] = (), project: str | None = None
+    ) -> AffectedCountResponse:
+        """Discard the dead letters of a source or trigger, which are selected as for `replay`."""
+        return cast("AffectedCountResponse", await self._send_verb("discard", reference, project, offsets=[*offsets]))
+
+    async def _send_verb(self, verb: Verb, text: str, project: str | None, /, **given: Json) -> Any:
+        reference = parse_reference(verb, text)
+        fields = {name: value for name, value in given.items() if value is not None}
+        if unknown := fields.keys() - reference.request_fields:
+            raise InvalidRequestError(f"{verb} {reference} does not take {' or '.join(sorted(unknown))}; omit it")
+        method, segments = reference.kind.get_route(reference.verb, reference.name)
+        if method != "GET":
+            fields["by"] = self._owner
+        query, body = ({}, fields) if method == "POST" else (fields, None)
+        request = HttpRequest(
+            method,
+            build_path(*segments),
+            {**query, "project": project},
+            body,
+            idempotent=reference.operation.is_idempotent,
+        )
+        return await self._send(load_model(reference.operation.response), request)

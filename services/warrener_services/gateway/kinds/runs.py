@@ -1,0 +1,128 @@
+"""Pauses and resumes runs, and the schedules and backfills that start them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from datetime import datetime
+
+from warrener.api.admin import PauseRequest
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import (
+    RunCommandRequest,
+    RunCommandResponse,
+)
+from warrener.api.schedules import (
+    BackfillView,
+    ScheduleView,
+)
+from warrener.core.errors import NotFoundError
+from warrener.core.validation_messages import format_name
+from warrener.db.base import Transaction
+from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
+from warrener.workflows.spec.schedule import get_schedule_label
+from warrener_services.gateway import backfills, deployments
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.deployments import build_schedule_view
+from warrener_services.gateway.kinds.base import (
+    KindRequest,
+    handles,
+)
+from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.routes.run_commands import submit_command
+
+
+@handles("pause", "run")
+async def pause_run(request: KindRequest, fields: PauseRequest) -> RunCommandResponse:
+    """Pause a run, given by its ID, a unique prefix of it, or `last`. Running tasks continue."""
+    return await submit_command(request.gateway, request.name, "pause", _build_run_command(fields))
+
+
+@handles("resume", "run")
+async def resume_run(request: KindRequest, fields: PauseRequest) -> RunCommandResponse:
+    """Resume a paused run. The tasks that the pause was holding back become ready."""
+    return await submit_command(request.gateway, request.name, "resume", _build_run_command(fields))
+
+
+def _build_run_command(fields: PauseRequest) -> RunCommandRequest:
+    return RunCommandRequest(name=fields.by if "by" in fields.model_fields_set else "", reason=fields.reason)
+
+
+@handles("pause", "schedule")
+async def pause_schedule(request: KindRequest, fields: PauseRequest) -> ScheduleView:
+    """Pause a deployed workflow's schedule, so that it starts no new runs. Its existing runs and backfills continue."""
+    name, now = build_schedule_name(request.project, request.name), request.gateway.clock.now()
+    return build_schedule_view(await request.gateway.write(lambda tx: _pause(tx, name, fields, now)), now)
+
+
+@handles("resume", "schedule")
+async def resume_schedule(request: KindRequest, _fields: PauseRequest) -> ScheduleView:
+    """Resume a paused schedule. Its `misfire` policy determines what happens to the occurrences that it missed."""
+    name, now = build_schedule_name(request.project, request.name), request.gateway.clock.now()
+    return build_schedule_view(await request.gateway.write(lambda tx: _resume(tx, name)), now)
+
+
+@handles("pause", "schedule-label")
+async def pause_labelled(request: KindRequest, fields: PauseRequest) -> list[ScheduleView]:
+    """Pause all schedules that have the label, in a single transaction."""
+    now = request.gateway.clock.now()
+    return await _update_labelled(
+        request.gateway, request.project, request.name, lambda tx, name: _pause(tx, name, fields, now)
+    )
+
+
+@handles("resume", "schedule-label")
+async def resume_labelled(request: KindRequest, _fields: PauseRequest) -> list[ScheduleView]:
+    """Resume all schedules that have the label, in a single transaction."""
+    return await _update_labelled(request.gateway, request.project, request.name, _resume)
+
+
+@handles("pause", "backfill")
+async def pause_backfill(request: KindRequest, _fields: PauseRequest) -> BackfillView:
+    """Pause a backfill. The runs that it has already started continue."""
+    await request.gateway.write(lambda tx: backfills.set_backfill_state(tx, request.name, "paused"))
+    return await request.gateway.read(lambda tx: backfills.get_backfill_status(tx, request.name))
+
+
+@handles("resume", "backfill")
+async def resume_backfill(request: KindRequest, _fields: PauseRequest) -> BackfillView:
+    """Resume a paused backfill."""
+    await request.gateway.write(lambda tx: backfills.set_backfill_state(tx, request.name, "running"))
+    return await request.gateway.read(lambda tx: backfills.get_backfill_status(tx, request.name))
+
+
+async def _update_labelled(
+    gateway: GatewayContext, project: str, label: str, update: Callable[[Transaction, str], ScheduleRow]
+) -> list[ScheduleView]:
+    names = await gateway.read(lambda tx: _list_labelled_schedules(tx, project, label))
+    rows, now = await gateway.write(lambda tx: [update(tx, name) for name in names]), gateway.clock.now()
+    return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
+
+
+def _pause(tx: Transaction, name: str, request: PauseRequest, now: datetime) -> ScheduleRow:
+    since = deployments.get_scheduled_deployment(tx, name).paused_at or now
+    tx.schedules.set_paused(name, since, ": ".join(filter(None, (request.by, request.reason))))
+    return _refresh_schedule(tx, name)
+
+
+def _resume(tx: Transaction, name: str) -> ScheduleRow:
+    tx.schedules.set_paused(name, None, "")
+    return _refresh_schedule(tx, name)
+
+
+def _refresh_schedule(tx: Transaction, name: str) -> ScheduleRow:
+    row = deployments.get_deployment(tx, name)
+    deployments.request_schedule_refresh(tx, row)
+    return row
+
+
+def _list_labelled_schedules(tx: Transaction, project: str, label: str) -> list[str]:
+    names, after = [], ""
+    while rows := tx.schedules.list_by_project(project, after, MAX_PAGE_SIZE):
+        names += [row.name for row in rows if get_schedule_label(row.deployed.rule) == label]
+        after = rows[-1].deployed.workflow
+    if not names:
+        raise NotFoundError(
+            f"no schedule has the label '{format_name(label)}'; set `label` in a workflow's `schedule` and deploy it"
+        )
+    return names

@@ -1,0 +1,143 @@
+"""Targets and applications, which are stored together as the versions of one file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from warrener.api.admin import (
+    ApplicationView,
+    ObjectChange,
+    TargetDetailView,
+    TargetsFileView,
+    TargetView,
+)
+from warrener.api.kinds import KINDS
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.core.json_utils import Json
+from warrener.core.validation_messages import format_name, suggest_name
+from warrener.events.journal import EventJournal
+from warrener.workflows import targets_config
+from warrener_services.gateway.kinds.base import (
+    KindRequest,
+    PreparedSection,
+    describe_change,
+    handles,
+)
+from warrener_services.gateway.kinds.versioned_files import get_file_view_fields, load_applied_file, save_file
+from warrener_services.gateway.queries.visibility import is_visible_name
+
+
+@handles("list", "target")
+async def list_targets(request: KindRequest) -> TargetsFileView:
+    """Return the current targets file. Its version is 0 if no file has been applied yet.
+
+    Only administrators get the accounts of other owners.
+    """
+    now = request.gateway.clock.now()
+    row, suspensions = await request.gateway.read(
+        lambda tx: (tx.targets.get_latest(), tx.suspensions.load(now).list_all())
+    )
+    paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
+    fields = get_file_view_fields(row)
+    views = _build_target_views(file := fields.get("file", {}))
+    for target in (file.get("targets") or {}).values():
+        if target and target.get("accounts"):
+            accounts = target["accounts"].items()
+            target["accounts"] = {owner: account for owner, account in accounts if is_visible_name("owner", owner)}
+            if not target["accounts"]:
+                del target["account"]  # Clients parse the file, and `per owner` is invalid without accounts.
+    return TargetsFileView(**fields, paused=paused, targets=views)
+
+
+def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
+    """Summarize the targets of an applied file, including `local` if an application is defined for it."""
+    config = targets_config.parse_targets_config(file, is_applied=True)
+    views = []
+    for name in dict.fromkeys([*config.targets, *(name for places in config.applications.values() for name in places)]):
+        target, given = config.targets.get(name), file.get("targets", {}).get(name) or {}
+        views.append(
+            TargetView(
+                name=name,
+                type=target and target.type,
+                defaults=given.get("defaults", {}),
+                max=given.get("max", {}),
+                options={option: [*values] for option, values in target.options.items()} if target else {},
+                applications=[application for application, places in config.applications.items() if name in places],
+                account_count=len(target.accounts) if target else 0,
+            )
+        )
+    return views
+
+
+@handles("get", "target")
+async def get_target(request: KindRequest) -> TargetDetailView:
+    """Return the definition of a target and its applications."""
+    found, name = await list_targets(request), request.name
+    _check_exists(request, [target.name for target in found.targets])
+    installed = {key: places[name] for key, places in found.file.get("applications", {}).items() if name in places}
+    return TargetDetailView(name=name, definition=found.file.get("targets", {}).get(name, {}), applications=installed)
+
+
+@handles("list", "application")
+async def list_applications(request: KindRequest) -> list[ApplicationView]:
+    """List the applications that jobs can name."""
+    applications = (await list_targets(request)).file.get("applications", {})
+    return [ApplicationView(name=name, targets=places) for name, places in applications.items()]
+
+
+@handles("get", "application")
+async def get_application(request: KindRequest) -> ApplicationView:
+    """Return an application's definition for each target."""
+    found = {view.name: view for view in await list_applications(request)}
+    _check_exists(request, [*found])
+    return found[request.name]
+
+
+@handles("apply", "target", "application")
+async def prepare_targets(request: KindRequest, file: Mapping[str, Json]) -> PreparedSection:
+    """Create or replace a target or an application. This affects only the runs that are planned afterwards."""
+
+    def write(journal: EventJournal) -> list[ObjectChange]:
+        old = load_applied_file(journal.tx.targets)
+        kinds = [kind for kind in (KINDS["target"], KINDS["application"]) if file.get(kind.plural)]
+        options = {key: file[key] for key in KINDS["target"].other_sections if key in file}
+        new = old | {kind.plural: old.get(kind.plural, {}) | file[kind.plural] for kind in kinds} | options
+        targets_config.parse_targets_config(new)
+        save_file(journal.tx.targets, new, request)
+        return [
+            *(
+                describe_change(f"{kind.name}/{name}", old.get(kind.plural, {}).get(name), definition)
+                for kind in kinds
+                for name, definition in file[kind.plural].items()
+            ),
+            *(describe_change(key, {key: old[key]} if key in old else None, {key: new[key]}) for key in options),
+        ]
+
+    return PreparedSection(write)
+
+
+@handles("delete", "target", "application")
+async def delete_definition(request: KindRequest) -> ObjectChange:
+    """Delete a target on which no application is installed, or an application. Planned runs are not affected."""
+
+    def write(journal: EventJournal) -> None:
+        file = load_applied_file(journal.tx.targets)
+        section = file.get(KINDS[request.kind].plural, {})
+        _check_exists(request, [*section])
+        del section[request.name]
+        try:
+            targets_config.parse_targets_config(file, is_applied=True)
+        except InvalidWorkflowError as error:
+            user = error.problems[0].partition(": ")[0]
+            raise ConflictError(f"{user} still needs this {request.kind}; change or delete that first") from error
+        save_file(journal.tx.targets, file, request)
+
+    await request.gateway.write_journal(write)
+    request.gateway.invalidate_admin_files()
+    return request.describe_deletion()
+
+
+def _check_exists(request: KindRequest, known: Sequence[str]) -> None:
+    if request.name not in known:
+        hint = suggest_name(request.name, known) or f"; `warrener admin get {request.kind}s` lists them"
+        raise NotFoundError(f"there is no {request.kind} {format_name(request.name)!r}{hint}")

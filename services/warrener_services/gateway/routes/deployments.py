@@ -1,0 +1,135 @@
+"""Routes for deployed workflows, their schedules and their backfills."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Annotated
+
+from fastapi import Depends, Path, Query
+
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import SubmittedRun
+from warrener.api.schedules import (
+    BackfillRequest,
+    BackfillView,
+    DeployRequest,
+    DeployResponse,
+    ScheduleDetailView,
+    ScheduleOccurrencePage,
+    ScheduleView,
+    TriggerRunRequest,
+)
+from warrener.core.field_types import SanitizeForStorage, UtcDatetime
+from warrener.core.timezones import MAX_DATETIME
+from warrener.db.rows.schedules import build_schedule_name
+from warrener.workflows.spec.notify import hide_webhook_paths
+from warrener_services.gateway import backfills, deployments
+from warrener_services.gateway.audit import set_audit_workflow
+from warrener_services.gateway.deployments import build_occurrence_page, build_schedule_view, load_schedule_details
+from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.routes.dependencies import ActorDep, GatewayDep, ProjectDep, create_router
+
+router = create_router(tags=["deployments"])
+
+
+_NameParam = Annotated[str, Path(max_length=200), SanitizeForStorage]
+
+
+async def _get_schedule_name(workflow: _NameParam, project: ProjectDep) -> str:
+    return build_schedule_name(project, workflow)
+
+
+ScheduleNameDep = Annotated[str, Depends(_get_schedule_name)]
+_PageSizeParam = Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)]
+
+
+@router.post("/deployments", summary="Deploy a workflow")
+async def deploy(request: DeployRequest, project: ProjectDep, gateway: GatewayDep) -> DeployResponse:
+    """Deploy a new version of a workflow. The response is sent once the version is committed.
+
+    A new or changed schedule never fires for times in the past.
+    """
+    deployed = await deployments.deploy_workflow(gateway, project, request)
+    set_audit_workflow(deployed.workflow)
+    return deployed
+
+
+@router.get("/deployments", summary="List deployed workflows")
+async def list_schedules(
+    project: ProjectDep,
+    gateway: GatewayDep,
+    after: Annotated[str, SanitizeForStorage] = "",
+    limit: _PageSizeParam = MAX_PAGE_SIZE,
+) -> list[ScheduleView]:
+    """List a project's deployed workflows, ordered by name and starting after the name `after`."""
+    rows, now = await gateway.read(lambda tx: tx.schedules.list_by_project(project, after, limit)), gateway.clock.now()
+    return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
+
+
+@router.get("/deployments/{workflow}", summary="Get a deployed workflow")
+async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageSizeParam = 5) -> ScheduleDetailView:
+    """Return a deployed workflow with its next `count` scheduled occurrences."""
+    row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
+    view = await asyncio.to_thread(build_schedule_view, row, gateway.clock.now(), count)
+    definition = await gateway.read(lambda tx: deployments.load_deployed_definition(tx, row.deployed))
+    redacted = hide_webhook_paths(definition) if isinstance(definition, dict) else None
+    return ScheduleDetailView(
+        **dict(view), definition=redacted, **await gateway.read(lambda tx: load_schedule_details(tx, row))
+    )
+
+
+@router.get("/deployments/{workflow}/occurrences", summary="List the history of a schedule")
+async def list_occurrences(
+    name: ScheduleNameDep, gateway: GatewayDep, before: UtcDatetime | None = None, limit: _PageSizeParam = 50
+) -> ScheduleOccurrencePage:
+    """Return the history of a schedule's occurrences, newest first.
+
+    Occurrences that are older than 90 days are available only as daily counts.
+    """
+    return await gateway.read(
+        lambda tx: build_occurrence_page(tx, deployments.get_deployment(tx, name).name, before or MAX_DATETIME, limit)
+    )
+
+
+@router.delete("/deployments/{workflow}", summary="Remove a deployed workflow")
+async def undeploy(name: ScheduleNameDep, by: ActorDep, gateway: GatewayDep) -> ScheduleView:
+    """Remove a deployed workflow, which stops its schedule and cancels its backfills.
+
+    Its existing runs continue, and its history is kept.
+    """
+    now = gateway.clock.now()
+    return build_schedule_view(
+        await gateway.write_journal(lambda journal: deployments.undeploy_workflow(journal, name, by)), now
+    )
+
+
+@router.post("/deployments/{workflow}/trigger", status_code=202, summary="Start a run now")
+async def trigger(name: ScheduleNameDep, request: TriggerRunRequest, gateway: GatewayDep) -> SubmittedRun:
+    """Start a run of a deployed workflow now. The response is sent once the run is committed.
+
+    The run starts even if the schedule is paused, but waits if the `overlap` policy does not allow another active run.
+    """
+    return await deployments.trigger_run(gateway, name, request)
+
+
+@router.post("/deployments/{workflow}/backfills", status_code=202, summary="Create a backfill")
+async def create_backfill(name: ScheduleNameDep, request: BackfillRequest, gateway: GatewayDep) -> BackfillView:
+    """Create a backfill, which starts runs for a range of past logical times.
+
+    The response is sent once the backfill is committed. It keeps using the workflow version that is current at that
+    time.
+    """
+    return await backfills.create_backfill(gateway, name, request)
+
+
+@router.get("/backfills/{backfill}", summary="Get a backfill")
+async def get_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
+    """Return the progress of a backfill."""
+    return await gateway.read(lambda tx: backfills.get_backfill_status(tx, backfill))
+
+
+@router.post("/backfills/{backfill}/cancel", summary="Cancel a backfill")
+async def cancel_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
+    """Cancel a backfill. The runs that it has already started continue."""
+    await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, "cancelled"))
+    return await get_backfill(backfill, gateway)

@@ -1,0 +1,77 @@
+"""Applying a file is atomic and idempotent, and a dry run reports what applying does."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.support.doc_examples import ROOT
+from warrener.api.kinds import KINDS, list_kinds
+from warrener.client.async_client import AsyncClient
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+
+DEFINITIONS: dict[str, list[Any]] = {
+    "source": [{"map": {"signal": "a"}}, {"map": {"signal": "b"}, "expire": "1d"}],
+    "subscription": [{}, {"topics": "runs"}],
+    "target": [{}, {"max": {"cpus": 8}}],
+    "application": [{"local": {"argv": ["a"]}}, {"local": {"argv": ["b"]}}],
+    "limit": [0, {"rate": "100/1m"}],
+    "policy": [{"shares": {"by": "owner"}}, {"quotas": {"ada": {"max_running": 2}}}],
+    "setting": ["10d", {"value": "20d"}],
+}
+NAMES = {"policy": [""], "setting": ["run_retention", "archive_retention"]}
+
+
+@pytest.fixture(autouse=True)
+def _skip_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0)
+
+
+async def read_everything(client: AsyncClient) -> list[Any]:
+    return [await client.get(kind.plural) for kind in list_kinds("apply")]
+
+
+async def test_sequence_of_files_behaves_like_updates_of_a_dictionary(client: AsyncClient) -> None:
+    rng, stored = Random(1), dict[str, Any](policy={})
+    for _ in range(10):
+        file, expected = {}, {}
+        for kind in rng.sample(list_kinds("apply"), 5):
+            name, definition = rng.choice(NAMES.get(kind.name, ["a", "b"])), rng.choice(DEFINITIONS[kind.name])
+            file[kind.plural], key = {name: definition} if name else definition, f"{kind.name}/{name}".rstrip("/")
+            expected[key] = "created" if key not in stored else "unchanged" if stored[key] == definition else "changed"
+            stored[key] = definition
+
+        before = await read_everything(client)
+        with pytest.raises(InvalidWorkflowError):
+            await client.apply(file | {KINDS[rng.choice([*DEFINITIONS])].plural: {"x": {"unknown": 1}}})
+        predicted = await client.apply(file, dry_run=True)
+        assert await read_everything(client) == before
+
+        assert (await client.apply(file)).changes == predicted.changes
+        assert {change.object: change.outcome for change in predicted.changes} == expected
+        after = await read_everything(client)
+        assert {change.outcome for change in (await client.apply(file)).changes} == {"unchanged"}
+        assert await read_everything(client) == after
+
+    for key in sorted(stored.keys() - {"policy"}):
+        await client.get(key)
+        await client.delete(key)
+        with pytest.raises(NotFoundError):
+            await client.get(key)
+
+
+async def test_documented_file_is_applied_and_audited_by_project(client: AsyncClient) -> None:
+    text = (ROOT / "docs/operating/running.md").read_text().partition("```yaml")[2].partition("```")[0]
+    await client.apply(yaml.safe_load(text))
+    details = {event.project: event.format_detail() for event in await client.list_audit_events()}
+    found = {project: ("limit/gpu" in detail, "subscription/portal" in detail) for project, detail in details.items()}
+    assert found == {"": (True, False), "default": (False, True)}
+
+
+async def test_target_of_an_application_cannot_be_deleted(client: AsyncClient) -> None:
+    await client.apply({"targets": {"hpc": {}}, "applications": {"sim": {"hpc": {"argv": ["sim"]}}}})
+    with pytest.raises(ConflictError, match=r"applications\.sim"):
+        await client.delete("target/hpc")
