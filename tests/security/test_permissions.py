@@ -210,6 +210,9 @@ MATRIX = [
         "DELETE ~/email-addresses/$new_email_owner"),
     *expect("any installation", "401 401 404 404 404 404 404 404 404 404 404",
         ("POST ~/email-addresses/confirm", {"code": "wrong"})),
+    *expect("any installation", "401 401 404 404 403 404 404 404 404 404 200",
+        ("PUT ~/me/default-project", {"project": "default"})),
+    *expect("any installation", "401 401 404 404 403 404 404 404 404 404 404", "DELETE ~/me/projects/default"),
     *expect("any installation", "401 401 204 204 204 204 204 204 204 204 204", "POST /logout"),
 
     # No role replaces the signature, the token or the code that a public route verifies itself.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
@@ -433,3 +434,51 @@ async def test_cancellation_names_its_user_and_stops_waiting_at_a_revocation(gat
         assert command.actor == "ada"
         await gateway.store.transact(REVOCATIONS["role"])
         await asyncio.wait_for(waiting, 40)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_only_the_user_or_an_administrator_changes_the_default_project(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr("warrener_services.gateway.routes.users.CACHE_LIFETIME", timedelta())
+    rng, projects = Random(seed), ["default", "north", "south"]
+    eve = await create_user(gateway.store, "eve", dict.fromkeys(projects, "maintainer"))
+    bob = await create_user(gateway.store, "bob", default_project=None)
+    chosen, groups, members = "", [], {"user/bob": set[str](), "group/staff": set[str]()}
+
+    for step in range(50):
+        project, member = rng.choice(projects), rng.choice([*members])
+        path, direct = f"/projects/{project}/members/{member}", members["user/bob"]
+        inherited = members["group/staff"] if groups else set()
+        # At first only others act, so that they meet a user who has never had a project.
+        match rng.choice(["grant", "grant", "remove", "log in", *["admin", "set", "use", "leave"] * (step >= 10)]):
+            case "grant" | "admin" as action:
+                await gateway.call(TOKEN if action == "admin" else eve, f"PUT {path}", role="submitter")
+                members[member].add(project)
+                chosen = chosen or (project if (action, member) == ("admin", "user/bob") else "")
+            case "remove":
+                await gateway.call(eve, f"DELETE {path}", 200 if project in members[member] else 404)
+                members[member].discard(project)
+            case "log in":
+                groups = [] if groups else ["staff"]
+                await gateway.store.transact(lambda tx, new=groups: tx.users.update("bob", oidc_groups=json.dumps(new)))
+            case "set":
+                await gateway.call(eve, "PATCH /users/bob", 403, default_project=project)
+                await gateway.call(TOKEN, "PATCH /users/bob", default_project=(chosen := project))
+            case "use":
+                status = 200 if project in direct | inherited else 404
+                await gateway.call(bob, "PUT /me/default-project", status, project=project)
+                chosen = project if status == 200 else chosen
+            case "leave":
+                status = 409 if project in inherited else 200 if project in direct else 404
+                await gateway.call(bob, f"DELETE /me/projects/{project}", status)
+                direct -= {project} - inherited
+                chosen = "" if (status, chosen) == (200, project) else chosen
+
+        gateway.now += users.CACHE_LIFETIME
+        roles = direct | (members["group/staff"] if groups else set())
+        identity = await gateway.call(bob, "GET /me")
+        assert (identity["project"], {*identity["roles"]}) == (chosen, roles)
+        await gateway.call(bob, "GET /datasets", 200 if chosen in roles else 404)
+        if roles and chosen not in roles:
+            assert "warrener auth use" in str(await gateway.call(bob, "POST /runs", 404, workflow=WORKFLOW))

@@ -16,6 +16,7 @@ async def create_user(
 ) -> str:
     """Return a new API token of a user. The user, with these fields of `UserRow`, and the projects are created."""
     now = datetime.now(UTC)
+    fields.setdefault("default_project", next(iter(roles)) if roles and len(roles) == 1 else "default")
 
     def write(tx: Transaction) -> str:
         tx.users.add(UserRow(name, now, **fields))

@@ -41,16 +41,23 @@ class IdentityView(ResponseModel):
     is_service_account: bool
     can_impersonate: bool
     roles: ResponseDict[Role] = Field(description="The role in each project of which the caller is a member.")
-    project: LongString = Field(description="The project of requests that name none.")
+    project: LongString = Field(description="The project of requests that name none. Empty if none was chosen.")
     limited_to: LongString | None = Field(default=None, description="The only project in which the token works.")
     token_id: LongString | None = None
     token_expires_at: UtcDatetime | None = None
+
+
+class SetDefaultProjectRequest(RequestModel):
+    """A request to choose the project of the caller's requests that name none."""
+
+    project: ProjectText
 
 
 class UpdateUserRequest(RequestModel):
     """A request to change a user. Omitted fields keep their values."""
 
     is_admin: bool | None = None
+    default_project: ProjectText | None = Field(default=None, description="The project of requests that name none.")
     can_impersonate: bool | None = Field(
         default=None, description="Whether a service account may submit as any user, with that user's cluster account."
     )
@@ -81,6 +88,7 @@ class UserView(ResponseModel):
     is_service_account: bool
     can_impersonate: bool
     is_disabled: bool
+    default_project: LongString | None = None
     oidc_issuer: LongString | None = None
     oidc_subject: LongString | None = None
     groups: ResponseList[LongString] = Field(description="The user's OIDC groups at the last login.")

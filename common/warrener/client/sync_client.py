@@ -170,6 +170,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
     # Users and projects
     get_identity = blocking(_CombinedClientApi.get_identity)
+    set_default_project = blocking(_CombinedClientApi.set_default_project)
+    leave_project = blocking(_CombinedClientApi.leave_project)
     list_users = blocking(_CombinedClientApi.list_users)
     create_user = blocking(_CombinedClientApi.create_user)
     update_user = blocking(_CombinedClientApi.update_user)

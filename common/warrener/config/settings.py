@@ -511,7 +511,7 @@ class GatewaySettings(CommonSettings):
     The default is the value of `WARRENER_LISTEN`.
     """
     project: str = ""
-    """The project in which clients work. The default is the token's project, the user's only project, or `default`."""
+    """The project in which clients work. The default is the token's project, or else the user's default project."""
     token: str = ""
     """The token that clients send: a user's API token, or the gateway's own.
 

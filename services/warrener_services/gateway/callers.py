@@ -22,6 +22,7 @@ class ApiCaller:
         roles: The role in each project of which the caller is a member. An administrator needs none.
         limited_to: The only project in which the caller's token works.
         selected_project: The project that the client has asked for. The caller may have no role in it.
+        default_project: The project that is stored with the user. The caller may have no role in it.
         token_id: The ID of the API token that the client has presented, or with which its session was started.
     """
 
@@ -32,6 +33,7 @@ class ApiCaller:
     roles: Mapping[str, Role] = field(default_factory=dict, hash=False)
     limited_to: str | None = None
     selected_project: str | None = None
+    default_project: str | None = None
     token_id: str | None = None
 
     @property
@@ -41,9 +43,9 @@ class ApiCaller:
 
     @property
     def project(self) -> str:
-        """The project of a request that names none. The caller may have no role in it."""
-        only_project = next(iter(self.roles)) if len(self.roles) == 1 else None
-        return self.selected_project or self.limited_to or only_project or DEFAULT_PROJECT
+        """The project of a request that names none, or "" if none was chosen. The caller may have no role in it."""
+        fallback = DEFAULT_PROJECT if self.is_admin else ""
+        return self.selected_project or self.limited_to or self.default_project or fallback
 
     def get_role(self, project: str) -> Role | None:
         """Return the caller's role in a project, or `None` if the caller must not see the project."""

@@ -180,6 +180,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/dead-letters/reasons": ADMIN,
     # Users
     "GET /api/v1/me": ANY_USER,
+    "PUT /api/v1/me/default-project": ANY_USER,
+    "DELETE /api/v1/me/projects/{name}": ANY_USER,
     "GET /api/v1/tokens": ANY_USER,
     "POST /api/v1/tokens": ANY_USER,
     "DELETE /api/v1/tokens/{token_id}": ANY_USER,
@@ -300,6 +302,10 @@ class RequestAccess:
         if (held := caller.get_role(project)) is None:
             choices = ", ".join(sorted(caller.roles))
             hint = f"select one of your projects ({choices}) with --project" if choices else _ROLE_HINT
+            if choices and not caller.limited_to and project == (caller.default_project or ""):
+                hint += ", or make one your default with `warrener auth use PROJECT`"
+            if not project:
+                raise NotFoundError(f"the request names no project, and you have no default project; {hint}")
             raise NotFoundError(
                 f"the project '{format_name(project)}' does not exist, or you have no access to it; {hint}"
             )

@@ -26,6 +26,18 @@ class UserApi(ClientApiBase):
 
         return await self._get(IdentityView, "/me")
 
+    async def set_default_project(self, project: str) -> UserView:
+        """Choose the project of the caller's requests that name none. Raise `NotFoundError` without a role in it."""
+        from warrener.api.users import UserView
+
+        return await self._put(UserView, "/me/default-project", {"project": project})
+
+    async def leave_project(self, project: str) -> UserView:
+        """End the caller's membership of a project. Raise `ConflictError` if one of their groups is a member."""
+        from warrener.api.users import UserView
+
+        return await self._delete(UserView, build_path("me", "projects", project))
+
     async def list_users(self, *, after: str = "") -> list[UserView]:
         """List up to 1,000 users by name, starting after the name `after`. Only administrators may do this."""
         from warrener.api.users import UserView

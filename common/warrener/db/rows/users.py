@@ -22,6 +22,8 @@ class UserRow:
         oidc_subject: The provider's permanent ID for the user.
         oidc_groups: The user's groups at the last login, as a JSON array.
         groups_expire_at: The time from which the groups give no roles, until the user logs in again.
+        default_project: The project of requests that name none. Only the user or an administrator changes it. It is
+            never derived from memberships, because any maintainer can change those.
     """
 
     name: str
@@ -34,6 +36,7 @@ class UserRow:
     oidc_subject: str | None = None
     oidc_groups: str = "[]"
     groups_expire_at: datetime | None = None
+    default_project: str | None = None
 
     @property
     def groups(self) -> list[str]:

@@ -30,14 +30,19 @@ _IssuerOption = Annotated[str | None, typer.Option(metavar="URL", help="The user
 _SubjectOption = Annotated[str | None, typer.Option(metavar="ID", help="The user's ID at that provider.")]
 
 
+_CHOOSE_HINT = "To choose a default project: warrener auth use PROJECT"
+
 _AUTH_EPILOG = """
 [bold]Examples[/bold]
   warrener auth login https://warrener.example.org
   warrener auth whoami
+  warrener auth use genomics
   warrener auth tokens create nightly-ci
 """
 
-auth = create_group("Log in to a shared installation; manage your tokens.", _AUTH_EPILOG, has_default=False)
+auth = create_group(
+    "Log in to a shared installation; manage your projects and tokens.", _AUTH_EPILOG, has_default=False
+)
 
 
 @auth.command()
@@ -53,13 +58,42 @@ def whoami(*, as_json: JsonOption = False) -> None:
         return
     kind = "built-in administrator" if identity.is_built_in else _describe_user(identity)
     print_line(f"User:     {identity.user} ({kind})")
-    print_line(f"Project:  {identity.project}")
+    is_usable = identity.is_admin or identity.project in identity.roles
+    unusable = f"{identity.project}, in which you have no role" if identity.project else "none"
+    print_line(f"Project:  {identity.project}" if is_usable else f"Project:  {unusable}. {_CHOOSE_HINT}")
     if not identity.is_admin:
         roles = ", ".join(f"{role} in {project}" for project, role in identity.roles.items())
         print_line(f"Roles:    {roles or 'none; ask a maintainer to add you to a project'}")
     if identity.token_expires_at is not None:
         limit = f", limited to {identity.limited_to}" if identity.limited_to else ""
         print_line(f"Token:    {identity.token_id}{limit}, expires {_format_expiry(identity.token_expires_at)}")
+
+
+@auth.command("use")
+def use_project(project: _ProjectArgument, *, as_json: JsonOption = False) -> None:
+    """Choose your default project.
+
+    It is stored with your user, so it applies on all your machines. --project and WARRENER_PROJECT take precedence.
+
+    Example: warrener auth use genomics
+    """
+    with open_client() as client:
+        view = client.set_default_project(project)
+    print_result(view, f"Your default project is {project}.", as_json=as_json)
+
+
+@auth.command("leave")
+def leave_project(project: _ProjectArgument, *, as_json: JsonOption = False) -> None:
+    """Leave a project.
+
+    Your runs there continue, but your deployments start no new ones.
+
+    Example: warrener auth leave ocean
+    """
+    with open_client() as client:
+        view = client.leave_project(project)
+    hint = "" if view.default_project or view.is_admin else f" {_CHOOSE_HINT}"
+    print_result(view, f"You have left {project}.{hint}", as_json=as_json)
 
 
 _TOKENS_EPILOG = """
@@ -224,11 +258,17 @@ def list_users(*, as_json: JsonOption = False) -> None:
     with open_client() as client:
         found = fetch_all_pages(lambda after: client.list_users(after=after), lambda item: item.name)
     rows = [
-        (item.name, _describe_user(item), "disabled" if item.is_disabled else "active", ", ".join(item.groups))
+        (
+            item.name,
+            _describe_user(item),
+            "disabled" if item.is_disabled else "active",
+            item.default_project or "",
+            ", ".join(item.groups),
+        )
         for item in found
     ]
     empty = "There are no users. To add one: warrener admin users add NAME"
-    print_list(found, ("NAME", "KIND", "STATE", "GROUPS"), rows, empty=empty, as_json=as_json)
+    print_list(found, ("NAME", "KIND", "STATE", "PROJECT", "GROUPS"), rows, empty=empty, as_json=as_json)
 
 
 @users.command("add")
@@ -265,6 +305,7 @@ def update_user(
     name: _UserArgument,
     *,
     admin: _AdminOption = None,
+    default_project: Annotated[str | None, typer.Option(help="The project of requests that name none.")] = None,
     disable: Annotated[bool | None, typer.Option("--disable/--enable", help="Disabling revokes all tokens.")] = None,
     impersonate: _ImpersonateOption = None,
     oidc_issuer: _IssuerOption = None,
@@ -280,6 +321,7 @@ def update_user(
             name,
             is_admin=admin,
             is_disabled=disable,
+            default_project=default_project,
             can_impersonate=impersonate,
             oidc_issuer=oidc_issuer,
             oidc_subject=oidc_subject,

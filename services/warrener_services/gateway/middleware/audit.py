@@ -41,6 +41,7 @@ _PAYLOAD_PATHS = (f"{API_PREFIX}/hooks/", f"{API_PREFIX}/callbacks/")
 _RECORDED_FIELDS = (
     "name", "user", "owner", "role", "project", "projects", "dataset", "task", "tasks", "dry_run", "finish",
     "is_admin", "is_service_account", "can_impersonate", "is_disabled", "oidc_subject", "requires_containers",
+    "default_project",
 )  # fmt: skip
 _LIST_FIELDS = ("projects", "tasks")
 _MAX_TEXT_CHARS = 200

@@ -59,6 +59,7 @@ def load_caller(tx: Transaction, user_name: str, token_id: str | None, now: date
         can_impersonate=user.can_impersonate,
         roles=roles,
         limited_to=project,
+        default_project=user.default_project if project is None else None,
         token_id=token_id,
     )
 

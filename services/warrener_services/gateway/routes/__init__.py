@@ -39,7 +39,7 @@ ROUTE_MODULES = {
     "email_addresses": r"email-addresses",
     "datasets": r"announcements|retractions|checks|dataset",
     "events": r"sources|signals|hooks|callbacks",
-    "users": r"me$|users|tokens|projects",
+    "users": r"me$|me/|users|tokens|projects",
     "cache": r"cache",
     "subscriptions": r"subscriptions",
     "login": r"login$",

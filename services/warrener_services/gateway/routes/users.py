@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Annotated
 
 from fastapi import Path
@@ -15,6 +16,7 @@ from warrener.api.users import (
     NewTokenView,
     ProjectMemberView,
     ProjectView,
+    SetDefaultProjectRequest,
     SetMemberRequest,
     SingleLineText,
     TokenView,
@@ -29,8 +31,9 @@ from warrener.db.base import Transaction
 from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
 from warrener.db.user_changes import change_user
 from warrener.messages.base import ProjectText
+from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.callers import ApiCaller
-from warrener_services.gateway.middleware.users import load_caller
+from warrener_services.gateway.middleware.users import CACHE_LIFETIME, load_caller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 
 router = create_router(tags=["users and projects"])
@@ -44,6 +47,60 @@ async def get_identity(caller: CallerDep, gateway: GatewayDep) -> IdentityView:
     """Return the caller's name, roles and default project."""
     token = await gateway.read(lambda tx: tx.tokens.get(caller.token_id) if caller.token_id else None)
     return IdentityView.from_row(caller, token_expires_at=token and token.expires_at)
+
+
+@router.put("/me/default-project", summary="Choose the caller's default project")
+async def set_default_project(request: SetDefaultProjectRequest, caller: CallerDep, gateway: GatewayDep) -> UserView:
+    """Choose the project of the caller's requests that name none. The response is sent once all gateways use it."""
+    _check_own_account(caller)
+
+    def write(tx: Transaction) -> UserView:
+        _confirm_caller(tx, caller, gateway)
+        _check_project(tx, request.project, is_visible=caller.has_role(request.project, Role.VIEWER))
+        tx.users.update(caller.user, default_project=request.project)
+        return UserView.from_row(_get_user(tx, caller.user))
+
+    view = await gateway.write(write)
+    await _wait_for_cached_callers()
+    return view
+
+
+@router.delete("/me/projects/{name}", summary="Leave a project")
+async def leave_project(name: ProjectText, caller: CallerDep, gateway: GatewayDep) -> UserView:
+    """End the caller's membership of a project, which also stops being their default project.
+
+    Their runs continue, but their deployments start no new ones. A role that comes from a group cannot be given up.
+    """
+    _check_own_account(caller)
+    add_audit_project(name)
+
+    def write(tx: Transaction) -> UserView:
+        user = _get_user(tx, caller.user)
+        was_member = tx.projects.delete_member(name, MemberKind.USER, user.name)
+        if name in tx.projects.get_roles(user, gateway.clock.now()):
+            raise ConflictError(
+                f"one of your groups is a member of {name}, so you cannot leave it; "
+                "ask a maintainer to remove the group, or leave the group at your identity provider"
+            )
+        if not was_member:
+            raise NotFoundError(f"you are not a member of {name}; `warrener auth whoami` lists your projects")
+        if user.default_project == name:
+            tx.users.update(user.name, default_project=None)
+        return UserView.from_row(_get_user(tx, user.name))
+
+    return await gateway.write(write)
+
+
+def _check_own_account(caller: ApiCaller) -> None:
+    if caller.is_built_in:
+        raise InvalidRequestError("the built-in administrator has no projects of its own; set WARRENER_PROJECT instead")
+    if caller.limited_to is not None:
+        raise ForbiddenError("a token that is limited to a project cannot change its user; use one that is not limited")
+
+
+async def _wait_for_cached_callers() -> None:
+    """Wait until no gateway has a user's earlier default project in its cache, and could send a run there."""
+    await asyncio.sleep(CACHE_LIFETIME.total_seconds())
 
 
 @router.get("/users", summary="List users")
@@ -73,10 +130,15 @@ async def update_user(name: UserName, request: UpdateUserRequest, caller: Caller
         _confirm_caller(tx, caller, gateway)
         return _update_user(tx, name, request)
 
-    return await gateway.write(write)
+    view = await gateway.write(write)
+    if request.default_project is not None:
+        await _wait_for_cached_callers()
+    return view
 
 
 def _update_user(tx: Transaction, name: str, request: UpdateUserRequest) -> UserView:
+    if request.default_project is not None:
+        _check_project(tx, request.default_project)
     if not _get_user(tx, name).is_service_account and request.can_impersonate:
         raise InvalidRequestError(f"only a service account can impersonate users, and {name} is not one")
     if request.oidc_issuer and request.oidc_subject:
@@ -181,7 +243,10 @@ async def set_project_member(
     caller: CallerDep,
     gateway: GatewayDep,
 ) -> ProjectMemberView:
-    """Give a user or an OIDC group a role in a project. A user who has several roles there gets the highest."""
+    """Give a user or an OIDC group a role in a project. A user who has several roles there gets the highest.
+
+    If an administrator adds a user who has no default project, this project becomes their default.
+    """
     row = ProjectMemberRow(project, kind, name, request.role)
 
     def write(tx: Transaction) -> None:
@@ -189,7 +254,9 @@ async def set_project_member(
         if sum((other.kind, other.name) != (kind, name) for other in _list_members(tx, project)) >= MAX_MEMBERS:
             raise ConflictError(f"{project} has too many members (limit: {MAX_MEMBERS:,}); use groups instead")
         if kind is MemberKind.USER:
-            _get_user(tx, name)  # Otherwise, whoever first logs in with this name would get the role.
+            user = _get_user(tx, name)  # Otherwise, whoever first logs in with this name would get the role.
+            if caller.is_admin and user.default_project is None and not user.is_admin:
+                tx.users.update(name, default_project=project)
         tx.projects.set_member(row)
 
     await gateway.write(write)

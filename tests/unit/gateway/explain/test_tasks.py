@@ -316,7 +316,9 @@ def test_explanation_names_drained_and_quarantined_workers() -> None:
     )
 
 
-@pytest.mark.parametrize(("scope", "name", "arguments"), [("worker", "job-a", "worker/job-a"), ("host", "n7", "host/n7")])
+@pytest.mark.parametrize(
+    ("scope", "name", "arguments"), [("worker", "job-a", "worker/job-a"), ("host", "n7", "host/n7")]
+)
 def test_task_with_drained_worker_suggests_resume_command(scope: str, name: str, arguments: str) -> None:
     suspension = SuspensionView(scope=scope, name=name, by="ada", at=NOW)
     drained = worker(state="drained", suspension=suspension, note="drained by ada")
