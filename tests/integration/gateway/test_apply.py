@@ -11,7 +11,7 @@ import yaml
 from tests.support.doc_examples import ROOT
 from warrener.api.kinds import KINDS, list_kinds
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError, NotFoundError
 
 DEFINITIONS: dict[str, list[Any]] = {
     "source": [{"map": {"signal": "a"}}, {"map": {"signal": "b"}, "expire": "1d"}],
@@ -75,3 +75,9 @@ async def test_target_of_an_application_cannot_be_deleted(client: AsyncClient) -
     await client.apply({"targets": {"hpc": {}}, "applications": {"sim": {"hpc": {"argv": ["sim"]}}}})
     with pytest.raises(ConflictError, match=r"applications\.sim"):
         await client.delete("target/hpc")
+
+
+async def test_pause_for_one_project_is_not_widened_to_all(client: AsyncClient) -> None:
+    with pytest.raises(InvalidRequestError):
+        await client.pause("workflow/nightly", project="lab")
+    assert await client.get("suspensions") == []

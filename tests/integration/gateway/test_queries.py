@@ -162,7 +162,7 @@ async def test_openapi_document_and_workflow_schema_are_served(raw: httpx.AsyncC
         "/api/v1/runs",
         "/api/v1/runs/{run}",
         "/api/v1/runs/{run}/tasks/{name}/logs",
-        "/api/v1/dead-letters/{dead_letter_id}/replay",
+        "/api/v1/dead-letters/{name}/replay",
     } <= set(described["paths"])
     assert (await raw.get("/api/v1/schema")).json()["properties"]["tasks"]
 

@@ -115,6 +115,8 @@ class ObjectApi(ClientApiBase):
         fields = {name: value for name, value in given.items() if value is not None}
         if unknown := fields.keys() - reference.request_fields:
             raise InvalidRequestError(f"{verb} {reference} does not take {' or '.join(sorted(unknown))}; omit it")
+        if project is not None and reference.kind.scope == "installation":
+            raise InvalidRequestError(f"{verb} {reference} concerns the whole installation; omit the project")
         method, segments = reference.kind.get_route(reference.verb, reference.name)
         if method != "GET":
             fields["by"] = self._owner

@@ -43,7 +43,7 @@ _GROUP_EPILOG = """
   warrener data show sst
 """
 
-data = create_group("Manage data sets, their triggers and the result cache.", _GROUP_EPILOG)
+data = create_group("Manage data sets and the result cache.", _GROUP_EPILOG)
 
 
 @data.command("list")

@@ -126,7 +126,7 @@ def _suggest_kind(text: str) -> Iterator[None]:
     except NotFoundError as error:
         if "/" in text:
             raise
-        raise NotFoundError(f"{error}\nFor anything but a run, write KIND/NAME, such as schedule/nightly.") from error
+        raise NotFoundError(f"{error}; for anything but a run, write KIND/NAME, such as schedule/nightly") from error
 
 
 def _format_object(reference: ObjectReference, done: Any) -> str:

@@ -52,7 +52,7 @@ _GROUP_EPILOG = """
 See also the top-level commands validate, submit and deploy.
 """
 
-workflows = create_group("Create and import workflows; manage schedules and backfills.", _GROUP_EPILOG)
+workflows = create_group("Create and import workflows; see schedules, backfills and stats.", _GROUP_EPILOG)
 
 
 @workflows.command("list")

@@ -61,9 +61,10 @@ async def end_suspension(request: KindRequest, _fields: PauseRequest) -> Suspens
     known = {f"{row.scope}/{row.name}": row for row in await request.gateway.read(lambda tx: tx.suspensions.list_all())}
     reference = f"{request.kind}/{request.name}"
     if (row := known.get(reference)) is None:
+        others = [other for other, paused in known.items() if paused.name == request.name]
+        hint = f"; did you mean {others[0]}?" if others else suggest_name(reference, known)
         raise NotFoundError(
-            f"{format_name(reference)} is not paused; `warrener admin get suspensions` lists what is"
-            f"{suggest_name(reference, known)}"
+            f"{format_name(reference)} is not paused; `warrener admin get suspensions` lists the pauses{hint}"
         )
     await request.gateway.write(lambda tx: tx.suspensions.delete(row.scope, row.name))
     return SuspensionView.from_row(row)
