@@ -13,6 +13,7 @@ from warrener.api.base import (
     ResponseList,
     ResponseModel,
 )
+from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.field_types import (
     MAX_RESPONSE_ITEMS,
     Count,
@@ -30,7 +31,6 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.db.rows.events import EventDeliveryOutcome
 from warrener.messages.base import KeyText, NameText, NoteText
 from warrener.scheduling.dataset_partitions import (
     CheckResult,

@@ -8,11 +8,12 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import NamedTuple
 
+from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import format_timestamp
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import DatasetRow, DatasetVersionRow, EventDeliveryOutcome
+from warrener.db.rows.events import DatasetRow, DatasetVersionRow
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, append_subscription_events, parse_event_filter
 from warrener.events.result_cache import find_derived_results, invalidate_results
 from warrener.events.topics import get_display_name, split_data_path

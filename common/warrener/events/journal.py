@@ -20,11 +20,12 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from warrener.core.cpu_limit import CpuClock, CpuTimeLimit, stopped_cpu_clock
+from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import DAY
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.events import EventConsumerRow, EventDeliveryOutcome, EventJournalEntryRow, ResultCacheStatsRow
+from warrener.db.rows.events import EventConsumerRow, EventJournalEntryRow, ResultCacheStatsRow
 from warrener.events.topics import format_topic, get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.workflows.spec.data_fields import EVENT_RETENTION

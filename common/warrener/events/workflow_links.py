@@ -10,13 +10,14 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from datetime import datetime, timedelta
 
 from warrener.core.durations import parse_duration
+from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.timezones import MAX_DATETIME, SUPPORTED_YEARS, format_timestamp, get_timezone
 from warrener.core.validation_messages import format_location, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import ANY_KEY, DatasetRow, EventConsumerRow, EventDeliveryOutcome, WorkflowTopicLinkRow
+from warrener.db.rows.events import ANY_KEY, DatasetRow, EventConsumerRow, WorkflowTopicLinkRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name
 from warrener.events.datasets import update_freshness

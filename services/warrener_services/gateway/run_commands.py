@@ -24,7 +24,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import current_access
-from warrener_services.gateway.queries.runs import build_run_view, find_run, is_resume_pending
+from warrener_services.gateway.queries.runs import build_run_view, check_task_names, find_run, is_resume_pending
 
 COMMAND_TIMEOUT_S = 5.0
 """How long the gateway waits for the scheduler. Clients wait 30 s for the gateway."""
@@ -152,3 +152,23 @@ def _format_unprocessed(run: RunId, cause: str) -> str:
 
 def _build_view(tx: Transaction, run: RunRow) -> RunView:
     return build_run_view(run, resume_pending=is_resume_pending(tx, run))
+
+
+async def check_and_submit_command(  # noqa: PLR0917 - the parts of a run command
+    gateway: GatewayContext,
+    prefix: str,
+    action: CommandAction,
+    request: RunCommandRequest,
+    detail: dict[str, Json] | None = None,
+    tasks: list[str] | None = None,
+) -> RunCommandResponse:
+    """Check that a run's state allows a command and that its tasks exist, and pass the command to its scheduler."""
+
+    def prepare(tx: Transaction) -> RunRow:
+        run = find_run(tx, prefix)
+        if problem := check_run_state(run, action):
+            raise ConflictError(problem)
+        check_task_names(tx, run, tasks or [])
+        return run
+
+    return await submit_run_command(gateway, action, request, detail or {}, prepare)

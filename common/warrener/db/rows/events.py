@@ -196,21 +196,6 @@ class EventConsumerRow(NamedTuple):
     """Whether the consumer is blocked by something that may last. `blocked` describes it, but only for people."""
 
 
-class EventDeliveryOutcome(StrEnum):
-    """The result of delivering a journal entry to a consumer."""
-
-    TAKEN = "accepted"
-    HELD = "held"
-    FILTERED = "filtered"
-    DUPLICATE = "duplicate"
-    DROPPED = "dropped"
-    SUPERSEDED = "superseded"
-    INCOMPLETE = "incomplete"
-    WITHDRAWN = "withdrawn"
-    DEAD = "dead"
-    REPLAYED = "replayed"
-
-
 class EventDeliveryRow(NamedTuple):
     """The delivery of one journal entry to a consumer. `key` detects duplicates, and `at` is the entry's time."""
 

@@ -13,12 +13,13 @@ from warrener.api.datasets_and_events import (
     EventDeliveryView,
 )
 from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, sanitize_for_storage
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_problems
 from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import EventConsumerRow, EventDeliveryOutcome
+from warrener.db.rows.events import EventConsumerRow
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_topic, get_display_name

@@ -29,19 +29,19 @@ from warrener_services.gateway.kinds.base import (
     handles,
 )
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.run_commands import submit_command
+from warrener_services.gateway.run_commands import check_and_submit_command
 
 
 @handles("pause", "run")
 async def pause_run(request: KindRequest, fields: PauseRequest) -> RunCommandResponse:
     """Pause a run, given by its ID, a unique prefix of it, or `last`. Running tasks continue."""
-    return await submit_command(request.gateway, request.name, "pause", _build_run_command(fields))
+    return await check_and_submit_command(request.gateway, request.name, "pause", _build_run_command(fields))
 
 
 @handles("resume", "run")
 async def resume_run(request: KindRequest, fields: PauseRequest) -> RunCommandResponse:
     """Resume a paused run. The tasks that the pause was holding back become ready."""
-    return await submit_command(request.gateway, request.name, "resume", _build_run_command(fields))
+    return await check_and_submit_command(request.gateway, request.name, "resume", _build_run_command(fields))
 
 
 def _build_run_command(fields: PauseRequest) -> RunCommandRequest:

@@ -72,7 +72,5 @@ def load_routers(modules: tuple[str, ...], *, only_public: bool = False) -> list
                 if isinstance(value, APIRouter) and (name == "public_router" or not only_public)
             )
         elif not only_public:
-            from warrener_services.gateway.kinds.routes import build_kind_router
-
-            routers.append(build_kind_router(module.removeprefix(_KIND_PREFIX)))
+            routers.append(import_module(f"{__name__}.kinds").build_kind_router(module.removeprefix(_KIND_PREFIX)))
     return routers

@@ -5,7 +5,6 @@ from __future__ import annotations
 from warrener.api.runs import (
     ApprovalRequest,
     RerunRequest,
-    RunCommandRequest,
     RunCommandResponse,
     SkipTaskRequest,
     ThrottleRunRequest,
@@ -18,12 +17,11 @@ from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params, resolve_params
-from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_task_names, find_run, get_task
 from warrener_services.gateway.rescue_files import get_output_size_error
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.routes.run_revisions import rerun_with_definition
-from warrener_services.gateway.run_commands import check_run_state, submit_run_command
+from warrener_services.gateway.run_commands import check_and_submit_command, check_run_state
 from warrener_services.gateway.submission_admission import check_cluster_account
 
 router = create_router(prefix="/runs/{run}", tags=["run commands"])
@@ -57,7 +55,7 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
     }
     if request.fresh_items:
         detail["fresh_items"] = True
-    return await submit_command(gateway, run, "rerun", request, detail, request.tasks)
+    return await check_and_submit_command(gateway, run, "rerun", request, detail, request.tasks)
 
 
 @router.post("/skip", status_code=202, summary="Skip a task")
@@ -74,13 +72,13 @@ async def skip(run: RunIdParam, request: SkipTaskRequest, gateway: GatewayDep) -
         else None
     )
     detail: dict[str, Json] = {"tasks": [request.task], "succeeded": request.succeeded, "output": output}
-    return await submit_command(gateway, run, "skip", request, detail, [request.task])
+    return await check_and_submit_command(gateway, run, "skip", request, detail, [request.task])
 
 
 @router.post("/throttle", status_code=202, summary="Change how many of a run's tasks may be active at once")
 async def throttle(run: RunIdParam, request: ThrottleRunRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Change the `max_parallel` with which a run was submitted. Tasks that are already active continue."""
-    return await submit_command(gateway, run, "throttle", request, {"max_parallel": request.max_parallel})
+    return await check_and_submit_command(gateway, run, "throttle", request, {"max_parallel": request.max_parallel})
 
 
 @router.post("/approve", status_code=202, summary="Approve or reject a task that is waiting for approval")
@@ -94,7 +92,7 @@ async def approve(run: RunIdParam, request: ApprovalRequest, gateway: GatewayDep
         answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_run(tx, run), request))
         _check_output_size(answer, "answer")
         detail |= {} if answer is None else {"answer": answer}
-    return await submit_command(gateway, run, action, request, detail, [request.task])
+    return await check_and_submit_command(gateway, run, action, request, detail, [request.task])
 
 
 def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalRequest) -> dict[str, Json] | None:
@@ -134,23 +132,3 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
 def _check_output_size(output: Json, name: str) -> None:
     if message := get_output_size_error(output):
         raise InvalidWorkflowError([f"{name}: {message}"])
-
-
-async def submit_command(  # noqa: PLR0917 - the parts of a run command
-    gateway: GatewayContext,
-    prefix: str,
-    action: CommandAction,
-    request: RunCommandRequest,
-    detail: dict[str, Json] | None = None,
-    tasks: list[str] | None = None,
-) -> RunCommandResponse:
-    """Check that a run's state allows a command and that its tasks exist, and pass the command to its scheduler."""
-
-    def prepare(tx: Transaction) -> RunRow:
-        run = find_run(tx, prefix)
-        if problem := check_run_state(run, action):
-            raise ConflictError(problem)
-        check_task_names(tx, run, tasks or [])
-        return run
-
-    return await submit_run_command(gateway, action, request, detail or {}, prepare)

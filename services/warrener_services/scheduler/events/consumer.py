@@ -13,16 +13,11 @@ from datetime import datetime, timedelta
 from heapq import heappop, heappush
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME, SECOND
-from warrener.db.rows.events import (
-    EventConsumerRow,
-    EventDeliveryOutcome,
-    EventDeliveryRow,
-    EventJournalEntryRow,
-    PendingEventBatchRow,
-)
+from warrener.db.rows.events import EventConsumerRow, EventDeliveryRow, EventJournalEntryRow, PendingEventBatchRow
 from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.dataset_partitions import rank_version_state

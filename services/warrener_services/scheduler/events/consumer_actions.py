@@ -18,13 +18,14 @@ from typing import NamedTuple
 from pydantic_core import from_json
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
+from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.ids import RunId, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.timezones import get_timezone, parse_datetime
 from warrener.core.users import OWNER_SEPARATOR
 from warrener.core.validation_messages import ValidationProblem, find_non_json, format_problems
-from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventDeliveryOutcome, EventJournalEntryRow
+from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventJournalEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import RunOrigin, build_schedule_name
 from warrener.events.datasets import DatasetAnnouncement, announce
