@@ -170,5 +170,5 @@ async def check_types() -> None:
     count_to("three")  # type: ignore[arg-type]
     add_two.run(m=1)  # type: ignore[call-arg]
     add.options(retries="2")  # type: ignore[arg-type]
-    task(retries=2)  # type: ignore[call-overload]
+    task(retry=2)  # type: ignore[call-overload]
     workflow(schedule=2)  # type: ignore[call-overload]

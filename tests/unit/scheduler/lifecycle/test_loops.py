@@ -141,7 +141,7 @@ def test_sub_workflow_can_be_repeated(harness: SchedulerHarness, call_worker: Fa
         (call(repeat={"until": "output"}), "the field 'max' is missing"),
         (
             call(repeat={"max": 2}, for_each=[1]),
-            "tasks.t.repeat: allowed only for env, stage, job, call and workflow tasks, and not together with for_each",
+            "tasks.t.repeat: allowed only for jobs, environment, stage, call and workflow",
         ),
         (call(repeat={"max": 2, "until": "outptu"}), "outptu"),
         (call(args={"x": "{{ previous_output }}"}), "previous_output"),

@@ -42,11 +42,11 @@ def test_templates_refer_to_the_files_and_resources_of_the_job() -> None:
         "resources": {"cpus": 2},
         "after": {"argv": ["ls", "{{ inputs.index }}", "--out={{ outputs[0] }}", "{{ resources.cpus }}"]},
     }
-    task = plan({**job, "cache": False}, x="v")
-    assert (task.spec["inputs"], task.spec["outputs"]) == (["a", "b", "v.fq"], ["out"])
-    assert task.spec["argv"][-1] == "cat 'v.fq' > 'out'"
-    assert task.spec["after"]["argv"] == ["ls", "a", "b", "--out=out", "2"]
-    assert "file_layout" not in task.spec
+    spec = resolve(plan({**job, "cache": False}, x="v").spec)
+    assert (spec["inputs"], spec["outputs"]) == (["a", "b", "v.fq"], ["out"])
+    assert spec["argv"][-1] == "cat 'v.fq' > 'out'"
+    assert spec["after"]["argv"] == ["ls", "a", "b", "--out=out", "2"]
+    assert "file_layout" not in spec
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_path_filters(path: str, expected: list[str]) -> None:
 
 def test_path_filters_apply_to_lists_and_patterns() -> None:
     task = {"inputs": ["index/genome.*", "b.fq"], "argv": ["ls", "{{ inputs | stem }}", "{{ resources.cpus }}"]}
-    assert plan(task).spec["argv"] == ["ls", "genome", "b", "1"]
+    assert resolve(plan(task).spec)["argv"] == ["ls", "genome", "b", "1"]
 
 
 @pytest.mark.parametrize(
