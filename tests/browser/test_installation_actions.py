@@ -137,7 +137,7 @@ def reported_host(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize("nginx", ["rewriting"], indirect=True)
 @pytest.mark.parametrize(
     ("reported_host", "is_drained"),
-    [("a/../../owner/ada", False), ("a?b#c%2F{by}", True)],
+    [("a/../../owners/ada", False), ("a?b#c%2F{by}", True)],
     indirect=["reported_host"],
     ids=["slashes", "other characters"],
 )
@@ -151,7 +151,7 @@ async def test_name_of_a_host_cannot_redirect_its_drain(
     if is_drained:
         await confirm(page, "Drain the host")
     else:
-        problems.allow("HTTP 404: PUT")
+        problems.allow("HTTP 404: POST")
         await press(page, "Drain the host")
         await expect(page.get_by_role("alert")).to_contain_text("unknown host")
     drains = [(drain["scope"], drain["name"]) for drain in await read(ui_server, "/suspensions")]

@@ -32,7 +32,7 @@ def list_routed_segments(url: str) -> list[str]:
 @pytest.mark.parametrize(
     ("expression", "route"),
     [
-        ("api_url('suspensions', 'host', name)", "api/v1/suspensions/host/NAME"),
+        ("api_url('hosts', name, 'pause')", "api/v1/hosts/NAME/pause"),
         ("api_url('workflows', name, 'runs')", "api/v1/workflows/NAME/runs"),
         ("task_api_url('r', name, '/output')", "api/v1/runs/r/tasks/NAME/output"),
         ("task_url('r', name)", "runs/r/tasks/NAME"),

@@ -12,7 +12,7 @@ from tests.support.schedules_harness import SCHEDULE_NAME, SchedulesHarness
 from warrener.api.admin import PauseRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener_services.gateway.kinds.base import KindRequest
-from warrener_services.gateway.kinds.runs import resume_backfill
+from warrener_services.gateway.kinds.runs import pause_backfill, resume_backfill
 from warrener_services.gateway.routes import deployments as routes
 
 
@@ -80,12 +80,17 @@ def test_backfill_has_own_order_and_is_paused_independently(schedules_harness: S
     schedules_harness.pause()
     schedules_harness.finish_calls()
     assert schedules_harness.format_history("%d") == ["08 started", "09 started"]
-    for what, started in (("pause", 2), ("resume", 4), ("cancel", 4)):
-        run_sync(getattr(routes, f"{what}_backfill")(backfill.id, schedules_harness.gateway))
+    request = KindRequest(schedules_harness.gateway, backfill.id)
+    for act, started in (
+        (lambda: pause_backfill(request, PauseRequest()), 2),
+        (lambda: resume_backfill(request, PauseRequest()), 4),
+        (lambda: routes.cancel_backfill(backfill.id, request.gateway), 4),
+    ):
+        run_sync(act())
         schedules_harness.finish_calls()
         assert schedules_harness.get_backfill(backfill).started == started
     with pytest.raises(ConflictError, match="has already ended"):
-        run_sync(resume_backfill(KindRequest(schedules_harness.gateway, backfill.id), PauseRequest()))
+        run_sync(resume_backfill(request, PauseRequest()))
 
 
 def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: SchedulesHarness) -> None:
