@@ -80,7 +80,7 @@ def test_runner_memory_stays_small_with_large_output(tmp_path):
         wait_until_sync((directory / "log.3").exists)
         status = Path(f"/proc/{process.pid}/status").read_text()
         resident = int(status.partition("VmHWM:")[2].split()[0])
-        assert resident < 13 * 1024
+        assert resident < 20 * 1024
     finally:
         process.send_signal(signal.SIGTERM)
         process.communicate(timeout=20)

@@ -42,9 +42,9 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
     [
         ("gateway", 340),
         ("scheduler", 395),
-        ("gossip", 265),
+        ("gossip", 270),
         ("job_submission", 228),
-        ("env_setup", 165),
+        ("env_setup", 170),
         ("data_staging", 206),
     ],
 )

@@ -136,7 +136,7 @@ async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.Asy
     assert (await raw.post("/api/v1/runs", json={"workflow": text})).status_code == 202
     answer = await raw.post("/api/v1/runs", json={"workflow": text.replace("argv", "arg")})
     assert answer.status_code == 422
-    assert "workflow:4" in answer.json()["problems"][0]
+    assert "workflow:4" in answer.json()["problems"][-1]
 
 
 @pytest.mark.parametrize(

@@ -77,13 +77,10 @@ def test_shard_leader_is_woken_immediately_for_cancel(harness: SchedulerHarness)
 def test_wakeup_for_other_shards_is_ignored(harness: SchedulerHarness) -> None:
     harness.acquire_shards([0])
     harness.deliver()
-    next_poll_at = harness.engine.state.next_poll_at
     harness.deliver(SchedulerWakeupMessage(shards=[1, 2]))
-    assert harness.engine.state.next_poll_at == next_poll_at
-    harness.now += DEMAND_TTL / 30
+    assert not harness.engine._tick.should_poll
     harness.deliver(SchedulerWakeupMessage(shards=[0, 2]))
-    assert harness.engine.state.next_poll_at is not None
-    assert harness.engine.state.next_poll_at > next_poll_at
+    assert harness.engine._tick.should_poll
 
 
 def test_fenced_scheduler_sends_no_replies_from_stale_state(harness: SchedulerHarness) -> None:
