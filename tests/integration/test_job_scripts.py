@@ -136,9 +136,23 @@ def test_hidden_script_behaves_as_in_plain_bash(lines):
     assert run(*hide_script(plain, "SCRIPT")) == run(plain, {})
 
 
-@pytest.mark.parametrize("name", ["USR1", "INT"])
-def test_checkpoint_signal_is_for_the_program_of_a_script_without_a_trap(name):
-    program = "import os, signal, time; signal.signal(signal.SIGUSR1, print); print(os.getpid()); time.sleep(60)"
+@pytest.mark.parametrize("shebang", ["", "#!/bin/sh", f"#!{sys.executable}", "#!/usr/bin/env perl"])
+def test_hidden_script_fails_without_its_variable(shebang):
+    argv, _ = hide_script(build_script_command(f"{shebang}\n"), "SCRIPT")
+    assert subprocess.run(argv, env={}, capture_output=True, check=False).returncode != 0
+
+
+@pytest.mark.parametrize(
+    ("name", "setup"),
+    [
+        ("USR1", "signal(SIGUSR1, print)"),
+        ("INT", "signal(SIGINT, print)"),
+        ("USR1", "signal(SIGUSR1, SIG_IGN)"),
+        ("USR1", "pthread_sigmask(SIG_BLOCK, [SIGUSR1])"),
+    ],
+)
+def test_checkpoint_signal_is_for_the_program_of_a_script_without_a_trap(name, setup):
+    program = f"import os, time; from signal import *; {setup}; print(os.getpid()); time.sleep(60)"
     argv = build_script_command(f"{sys.executable} -uc '{program}' | cat; true")
     with subprocess.Popen(argv, stdout=subprocess.PIPE, start_new_session=True) as shell:
         pid = int(shell.stdout.readline())

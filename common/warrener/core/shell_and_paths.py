@@ -81,12 +81,14 @@ def hide_script(argv: Sequence[str], variable: str) -> tuple[Sequence[str], dict
     if tuple(interpreter) != STRICT_BASH and not is_shebang:
         return argv, {}
     programs = [word.rpartition("/")[2] for word in interpreter]
+    # Without its variable, the script would be empty and would succeed.
+    expansion = f"${{{variable}?the script is lost, because its interpreter or setup has cleared the environment}}"
     if not _POSIX_SHELLS.isdisjoint(programs):
-        argv = [*interpreter, f'eval "unset {variable}; ${variable}"']
+        argv = [*interpreter, f'eval "unset {variable}; {expansion}"']
     elif any(name.startswith("python") for name in programs):
         argv = [*interpreter, f"exec(__import__('os').environ.pop('{variable}'))"]
     else:
-        loader = f'exec 9<<END\n${variable}\nEND\nunset {variable}; exec "$@" /dev/fd/9'
+        loader = f': "{expansion}"; exec 9<<END\n${variable}\nEND\nunset {variable}; exec "$@" /dev/fd/9'
         argv = ["/bin/sh", "-c", loader, "sh", *interpreter[:-1]]
     return argv, {variable: script}
 

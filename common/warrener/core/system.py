@@ -111,6 +111,7 @@ class ProcessStatus:
         is_running: Whether any of its threads has not exited.
         cpu_s: Its CPU time, including that of the children that it has waited for.
         caught_signals: A mask in which bit N - 1 is set if the process has a handler for signal N.
+        masked_signals: The same for the signals that it blocks or ignores.
 
     Raises:
         OSError: If no file descriptor is free.
@@ -126,6 +127,7 @@ class ProcessStatus:
         self.is_running = fields[0] not in b"ZX" or int(fields[17]) > 1
         self.cpu_s = sum(map(int, fields[11:15])) / _TICKS_PER_S
         self.caught_signals = int(fields[31])
+        self.masked_signals = int(fields[29]) | int(fields[30])
 
 
 def is_running(pid: int, start_time: str) -> bool:

@@ -1048,9 +1048,10 @@ def write_reserved(file: int, name: str, text: str, *, sync: bool) -> bool:
 def select_signal_receivers(command: int, number: int) -> list[int]:
     """Return the outermost processes of a command that have a handler for a signal, or else the command itself.
 
-    The shell of a script without a `trap` would die of a signal that is meant for its program.
+    The shell of a script without a `trap` would die of a signal that is meant for its program. If no process has a
+    handler, the programs that block or ignore the signal get it, because they may read it with `signalfd` or `sigwait`.
     """
-    receivers, covered = [], set[int]()
+    receivers, masking, covered = [], [], set[int]()
     for pid in (command, *system.list_descendants(command)):
         status = system.ProcessStatus(pid)
         if status.parent in covered:
@@ -1059,7 +1060,9 @@ def select_signal_receivers(command: int, number: int) -> list[int]:
         elif status.caught_signals >> (number - 1) & 1 and not (number == signal.SIGINT and status.name in SHELLS):
             covered.add(pid)
             receivers.append(pid)
-    return receivers or [command]
+        elif status.masked_signals >> (number - 1) & 1 and status.name not in SHELLS:
+            masking.append(pid)
+    return receivers or masking or [command]
 
 
 def get_process_group(pid: int) -> int:
