@@ -19,7 +19,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import dropwhile, pairwise
 from typing import Final, NamedTuple, NoReturn
 
 PLACEHOLDER: Final = "\0"
@@ -71,6 +71,11 @@ _PLAIN_DOUBLE_QUOTES_PATTERN = re.compile(r'"(?:[^"\\`$]|\\[^\0]|\$\w|\$\{\w+\})
 _KEYWORDS = frozenset({"if", "then", "elif", "else", "while", "until", "do", "!", "{"})
 _WRAPPERS = frozenset({"command", "builtin", "exec", "time", "env", "nohup"})
 """The commands whose first operand is another command."""
+_LAUNCHERS = frozenset(
+    {"timeout", "nice", "ionice", "stdbuf", "setsid", "sudo", "taskset", "numactl", "xargs", "srun", "mpirun"}
+    | {"mpiexec", "conda", "mamba", "micromamba", "uv", "pixi", "apptainer", "singularity"}
+)
+"""The commands that take another command after arguments of their own."""
 _EVALUATING_COMMANDS = frozenset(
     {"eval", "trap", "coproc", "compgen", "complete", "bind", "fc", "enable", "hash", "jobs", "mapfile", "readarray"}
     | {"ssh", "watch", "parallel"}
@@ -530,10 +535,10 @@ class _ScriptScanner:
             self._reject_words(arguments, _format_code_reason(command.program))
         if sum(_is_interpreter(word.program) for word in words) > _MAX_INTERPRETERS:
             self._give_up(f"a command that names more than {_MAX_INTERPRETERS} interpreters")
-        if _SCRIPT_RUNNER_PATTERN.fullmatch(command.program):
-            first = next((word for word in arguments if not _RUNNER_FLAG_PATTERN.fullmatch(word.text)), None)
-            if first is not None and self._mark_script_file(first):
-                words = arguments  # The further options belong to the script.
+        if _SCRIPT_RUNNER_PATTERN.fullmatch(command.program) and self._mark_script_file(_skip_runner_flags(arguments)):
+            words = arguments  # The further options belong to the script.
+        if command.program in _LAUNCHERS:
+            self._mark_script_file(_find_launched_script(arguments))
         for program, code in _find_code_arguments(words):
             self._reject_words([code], _format_code_reason(program))
         if command.program in _SHELLS or command.text in ("source", "."):
@@ -598,13 +603,27 @@ class _ScriptScanner:
         elif operands[0].source.startswith("<("):
             self._reject_words(operands[:1], _format_code_reason(shell.program))
         else:
-            self._mark_script_file(operands[0])
+            self._mark_script_file(operands)
 
-    def _mark_script_file(self, word: _Word) -> bool:
-        """Record the template at the start of a word that names a script file. Return whether there is one."""
-        if has_template := word.text.startswith(PLACEHOLDER):
-            self.script_files.add(self.script.index(PLACEHOLDER, word.start))
+    def _mark_script_file(self, operands: Sequence[_Word]) -> bool:
+        """Record the template at the start of an interpreter's first operand. Return whether there is one."""
+        if has_template := bool(operands) and operands[0].text.startswith(PLACEHOLDER):
+            self.script_files.add(self.script.index(PLACEHOLDER, operands[0].start))
         return has_template
+
+
+def _skip_runner_flags(arguments: Sequence[_Word]) -> Sequence[_Word]:
+    return [*dropwhile(lambda word: _RUNNER_FLAG_PATTERN.fullmatch(word.text), arguments)]
+
+
+def _find_launched_script(arguments: Sequence[_Word]) -> Sequence[_Word]:
+    """Return the operands of the first interpreter among the arguments of a launcher."""
+    for n, word in enumerate(arguments, start=1):
+        if word.program in _SHELLS:
+            return _split_shell_arguments(arguments[n:])[1]
+        if _SCRIPT_RUNNER_PATTERN.fullmatch(word.program):
+            return _skip_runner_flags(arguments[n:])
+    return ()
 
 
 def _format_code_reason(program: str) -> str:

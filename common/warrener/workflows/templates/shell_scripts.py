@@ -6,9 +6,11 @@ descriptor, and an unquoted `done` a keyword. `shell_scanner.py` ensures that th
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 
 from jinja2 import nodes
 
@@ -27,6 +29,8 @@ from warrener.workflows.templates.filters import (
 from warrener.workflows.templates.shell_scanner import PLACEHOLDER, TemplatePlace, UnsafeTemplateError, scan_script
 
 _SUPPORTED_SHELLS = frozenset({"sh", "bash", "dash", "ash"})
+_PROCESS_FILE_PATTERN = re.compile(r"/dev/(?:std(?:in|out|err)$|fd/)|/proc/(?:self|thread-self|[0-9]+)/")
+"""Matches the paths of a process's own input, arguments and variables, which hold other values."""
 _ESCAPED_TEXTS = ("{{", "}}", "{%")
 """A string constant that contains one of these, as in `{{ '{{' }}`, is part of the script and not a value."""
 _SORT_BY_CODE_POINT = "LC_COLLATE=C; "
@@ -67,6 +71,10 @@ class ScriptTemplate:
                 if not words or words[0] == "''":  # Whatever follows would take its place, and could be an option.
                     name = _describe_template(self.source, index, expression.lineno)
                     raise TemplateError(f"{name} is empty, but must name the script to run; give it a path")
+                path = words[0].strip("'")
+                if any(map(_PROCESS_FILE_PATTERN.search, (str(PurePosixPath(path)), posixpath.normpath(path)))):
+                    name = _describe_template(self.source, index, expression.lineno)
+                    raise TemplateError(f"{name} would run the command's own input as code; name an ordinary file")
                 if words[0].startswith(("'-", "'+", "*")):
                     parts.append("./")
             parts += [" ".join(words), budget.consume_text(text)]

@@ -85,7 +85,8 @@ def test_list_becomes_separate_words(directory: Path, values: list[str]) -> None
 
 
 @pytest.mark.parametrize(
-    "program", ["bash", "sh -e", "source", ".", "exec /bin/bash -o pipefail", f"{sys.executable} -u"]
+    "program",
+    ["bash", "sh -e", "timeout 60 nice bash", "source", ".", "exec /bin/bash -o pipefail", f"{sys.executable} -u"],
 )
 def test_value_names_a_script_file_and_is_never_an_option(tmp_path: Path, program: str) -> None:
     for name in ("it's a.sh", str(tmp_path / "absolute"), "-c", "+c", "-", "-cprint(1)", "$(echo a)"):
@@ -98,6 +99,12 @@ def test_value_names_a_script_file_and_is_never_an_option(tmp_path: Path, progra
 def test_empty_name_of_script_file_is_rejected(script: str, value: Json) -> None:
     with pytest.raises(TemplateError, match="is empty"):
         render(script, x=value, y="-c")
+
+
+@pytest.mark.parametrize("path", ["/dev/stdin", "../../dev//./fd/0", "/dev/fd/../environ", "/proc/sys/../self/environ"])
+def test_script_file_cannot_be_the_input_of_its_command(path: str) -> None:
+    with pytest.raises(TemplateError, match="own input"):
+        render("echo {{ y }} | bash {{ x }}", x=path, y="echo code")
 
 
 SYNTAX = [
