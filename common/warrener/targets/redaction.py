@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import binascii
 import codecs
 import json
 import re
@@ -18,6 +19,8 @@ _WITHHELD_KEY = "$withheld"
 _MASK = "***"
 _MIN_SECRET_PART_CHARS = 8
 """The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
+_MIN_ENCODED_CHARS = 5
+"""A shorter secret could appear by chance when ordinary text is decoded as Base64."""
 _PREFIX_CHARS = 16
 
 
@@ -46,12 +49,21 @@ class SecretRedactor:
         if not self._pattern:
             return value
         if isinstance(value, str):
-            return self.redact_text(value)
+            return _MASK if self._is_in_base64(value) else self.redact_text(value)
         if isinstance(value, list):
             return [self.redact_json(item) for item in value]
         if isinstance(value, dict):
             return {self.redact_text(key): self.redact_json(item) for key, item in value.items()}
         return self.redact_text(str(value)) if str(value) in self._values else value
+
+    def _is_in_base64(self, text: str) -> bool:
+        """Return whether a text encodes a secret. The bytes and data frames of a Python result have this form."""
+        try:
+            decoded = binascii.a2b_base64(text, strict_mode=True).decode(errors="replace")
+        except ValueError:
+            return False
+        found = self._pattern.findall(decoded) if self._pattern else []
+        return any(len(secret) >= _MIN_ENCODED_CHARS for secret in found)
 
     def withhold_result(self, result: Json) -> Json:
         """Return a result that may leave the job's host. If it had to be redacted, `is_in_result` still rejects it."""

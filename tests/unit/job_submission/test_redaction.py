@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.secrets import read_secret
+from warrener.sdk.serialization import Encoder
+from warrener.sdk.storage import ConstantStore
 from warrener.targets.redaction import SecretRedactor, StreamRedactor
 
 
@@ -85,3 +87,10 @@ def test_result_is_unchanged_or_rejected(result):
     sent, has_secret = redactor.withhold_result(result), "ab" in json.dumps(result)
     assert "ab" not in json.dumps(sent)
     assert (sent != result, redactor.is_in_result(sent), redactor.is_in_result(result)) == (has_secret,) * 3
+
+
+@given(st.binary(max_size=5), st.binary(max_size=5))
+def test_secret_is_found_in_a_binary_result(before, after):
+    redactor, encode = SecretRedactor(["the-canäry"]), Encoder(ConstantStore()).encode
+    assert redactor.is_in_result(encode([before + "the-canäry".encode() + after]))
+    assert not redactor.is_in_result(encode([before + after]))
