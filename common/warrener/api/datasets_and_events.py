@@ -31,7 +31,7 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.messages.base import KeyText, NameText, NoteText
+from warrener.messages.base import KeyText, NameText, NoteText, RunIdText
 from warrener.scheduling.dataset_partitions import (
     CheckResult,
     DatasetVersionState,
@@ -61,6 +61,11 @@ class DatasetAnnouncementBatchRequest(AttributedRequest):
     """A batch of announcements, which are committed in one transaction."""
 
     announcements: list[DatasetAnnouncementRequest] = Field(min_length=1, max_length=MAX_PAGE_SIZE)
+    run: RunIdText | None = Field(
+        default=None,
+        description="The run whose job sends the request, for lineage and to stop cycles of triggers. "
+        "A run that the project does not have is ignored.",
+    )
 
 
 class _DatasetVersionRequest(AttributedRequest):

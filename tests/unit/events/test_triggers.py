@@ -276,3 +276,17 @@ def test_cycle_that_deployment_cannot_see_stops_with_an_alert(events_harness: Ev
             events_harness.advance_and_settle()
         assert [len(events_harness.list_runs_of(f"w{n}")) for n in range(length)] == [announcement] * length
     assert "trigger each other in a loop" in str(events_harness.client.list_alerts())
+
+
+def test_job_that_announces_its_own_trigger_stops_with_an_alert(
+    events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events_harness.deploy_workflow("w", {"a": call()}, on={"datasets": "d"})
+    monkeypatch.setenv("WARRENER_RUN", "0" * 16)  # The job belongs to another installation.
+    announce(events_harness, "d/first")
+    monkeypatch.setenv("WARRENER_RUN", events_harness.list_runs_of("w")[0].id)
+    announce(events_harness, "d/next")
+    events_harness.finish_attempts()
+    events_harness.advance_and_settle()
+    assert len(events_harness.list_runs_of("w")) == 1
+    assert "trigger each other in a loop" in str(events_harness.client.list_alerts())

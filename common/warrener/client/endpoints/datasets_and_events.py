@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from secrets import token_hex
 from typing import Any, Literal
@@ -41,7 +42,7 @@ class DatasetAndEventApi(ClientApiBase):
     ) -> list[DatasetVersionView]:
         """Announce up to 1,000 versions in one transaction. Each has the fields of `DatasetAnnouncementRequest`."""
         keyed = [{**item, "key": item.get("key") or token_hex(10)} for item in announcements]  # Keys make retries safe.
-        body = {"by": self._owner, "announcements": keyed}
+        body = {"by": self._owner, "announcements": keyed, "run": os.environ.get("WARRENER_RUN") or None}
         return await self._post(list[DatasetVersionView], "/announcements", body, project=project)
 
     async def retract(

@@ -20,6 +20,7 @@ from warrener.api.datasets_and_events import (
 )
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import Count, SanitizeForStorage, SequenceNumber
+from warrener.core.ids import RunId
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.events import datasets as versions
@@ -45,9 +46,21 @@ async def announce(
     request: DatasetAnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep
 ) -> list[DatasetVersionView]:
     """Record new versions of data sets. The response is sent once they are committed."""
-    announcements = [versions.DatasetAnnouncement(by=request.by, **dict(item)) for item in request.announcements]
-    rows = await gateway.write_journal(lambda journal: versions.announce(journal, project, announcements))
-    return [build_version_view(row) for row in rows]
+
+    def write(journal: EventJournal) -> list[DatasetVersionRow]:
+        root = _find_root(journal.tx, project, request.run)
+        items = [versions.DatasetAnnouncement(by=request.by, root=root, **dict(item)) for item in request.announcements]
+        return versions.announce(journal, project, items)
+
+    return [build_version_view(row) for row in await gateway.write_journal(write)]
+
+
+def _find_root(tx: Transaction, project: str, run_id: RunId | None) -> RunId | None:
+    """Return the top-level run of a run, or `None` if the project has no such run."""
+    root = None
+    while run_id and (run := tx.runs.load({run_id}).get(run_id)) and run.project == project:
+        root, run_id = run.id, run.parent
+    return root
 
 
 @router.post("/retractions", summary="Retract a data set version")
