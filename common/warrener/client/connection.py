@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from warrener.client.gateway_address import GatewayAddress, parse_gateway_url
-from warrener.client.requests import TIMEOUT_S, HttpRequest
+from warrener.client.requests import TIMEOUT_S, HttpRequest, check_no_token
 from warrener.client.responses import RequestRetrier, build_unavailable_error, parse_response, parse_view
 from warrener.client.transport import BlockingHttpTransport, HttpResponse
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
@@ -61,6 +61,7 @@ class GatewayConnection(ABC):
 
     async def send(self, request: HttpRequest) -> Json:
         """Send a request, with retries, and return the body of the response."""
+        check_no_token(content := request.content, self.token)
         retrier = RequestRetrier(request, self._overload_timeout_s)
         if self._session is not None and self._session.is_automatic and request.needs_full_server:
             self._session.require_full_server()
@@ -68,7 +69,7 @@ class GatewayConnection(ABC):
                 self._session.keep_running(runs)
         while True:
             try:
-                response = await self._send_once(request.method, request.target, request.content, request.timeout_s)
+                response = await self._send_once(request.method, request.target, content, request.timeout_s)
                 if request.returns_text and response.is_success:
                     return response.body.decode(errors="replace")
                 return parse_response(response, self._address)

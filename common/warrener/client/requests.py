@@ -205,11 +205,15 @@ def _dump_json(value: Json, label: str) -> str:
 
 def _encode_body(text: str) -> bytes:
     """Encode JSON text as UTF-8. A lone surrogate is escaped, so that the gateway's error can name its location."""
-    body = text.encode(errors="backslashreplace")
-    if contains_token(body):
+    check_no_token(body := text.encode(errors="backslashreplace"))
+    return body
+
+
+def check_no_token(body: bytes, own_token: str = "") -> None:
+    """Raise `InvalidWorkflowError` if the body of a request contains an API token or the client's own token."""
+    if contains_token(body, own_token):
         problem = "the workflow or a value contains a Warrener token, which every member of the project could read"
         raise InvalidWorkflowError([f"{problem}; store it as a secret, and write secret://NAME instead"])
-    return body
 
 
 def encode_json_body(value: Json) -> bytes:

@@ -122,6 +122,6 @@ async def test_no_file_with_a_token_is_uploaded(directory: Path, tmp_path: Path)
             (directory / "lib/notes").write_text(f"export WARRENER_TOKEN={token}\n")
             with pytest.raises(InvalidRequestError, match="lib/notes contains a Warrener token"):
                 await client.prepare(WORKFLOW, code=directory)
-        for send in (client.submit, client.deploy):
-            with pytest.raises(InvalidWorkflowError, match="contains a Warrener token"):
-                await send({"workflow": "w", "tasks": {"a": {"argv": ["echo", api_token]}}})
+            for send in (client.submit, client.deploy):
+                with pytest.raises(InvalidWorkflowError, match="contains a Warrener token"):
+                    await send({"workflow": "w", "tasks": {"a": {"argv": ["echo", token]}}})
