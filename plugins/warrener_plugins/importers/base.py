@@ -67,7 +67,7 @@ class ImportBudget:
     charges for all work that such constructs can repeat. The unit of cost is one character that is read or produced.
     """
 
-    _INITIAL, _PER_INPUT_CHAR, _MAXIMUM = 30_000_000, 1_000, 1_000_000_000
+    _INITIAL, _PER_INPUT_CHAR, _MAXIMUM = 30_000_000, 10_000, 1_000_000_000
     _STEP_COST = 100
 
     def __init__(self) -> None:
