@@ -75,20 +75,27 @@ def apply_target_settings(
     if "gpu" in body.get("target_options", ()) and not resources.get("gpus"):
         message = "a GPU type is set, but no GPUs are requested; add `gpus` to `resources`"
         problems.append(ValidationProblem((*path, "target_options", "gpu"), message))
-    reduced = {name: amount for name, amount in settings.capacity.items() if (resources.get(name) or 0) > amount}
-    if reduced:
-        changes = (
-            f"{name} from {_format_amount(name, resources[name])} to {_format_amount(name, amount)}"
-            for name, amount in reduced.items()
-        )
-        result["notice"] = f"reduced {' and '.join(changes)}, because no more is available on this machine"
     if resources:
-        result["resources"] = resources | reduced
+        result = reduce_resources(result | {"resources": resources}, settings.capacity)
     setup: dict[str, Json] = {
         name: list(lines) for name, lines in (("init", settings.init), ("modules", settings.modules)) if lines
     }
     setup |= {"config": dict(settings.config)} if settings.config else {}
     return result | ({"setup": setup} if setup else {})
+
+
+def reduce_resources(spec: dict[str, Json], capacity: Mapping[str, int]) -> dict[str, Json]:
+    """Return a rendered job spec that fits the user's own machine, with a notice if it had to be changed."""
+    resources = spec.get("resources", {})
+    reduced = {name: amount for name, amount in capacity.items() if (resources.get(name) or 0) > amount}
+    if not reduced:
+        return spec
+    changes = (
+        f"{name} from {_format_amount(name, resources[name])} to {_format_amount(name, amount)}"
+        for name, amount in reduced.items()
+    )
+    notice = f"reduced {' and '.join(changes)}, because no more is available on this machine"
+    return spec | {"resources": resources | reduced, "notice": notice}
 
 
 def validate_resource_limits(

@@ -27,7 +27,11 @@ from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batc
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
-from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, build_attempt_spec
+from warrener_services.scheduler.lifecycle.attempt_specs import (
+    build_attempt_policy,
+    build_attempt_spec,
+    has_attempt_spec,
+)
 from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
 from warrener_services.scheduler.lifecycle.temporary_outputs import is_helper
@@ -145,7 +149,7 @@ def serialize_dispatches(
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
     policy, spec = row.policy, row.spec
-    if row.tries or row.templated or policy.auto_memory:
+    if has_attempt_spec(tick, row):
         policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
     priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(

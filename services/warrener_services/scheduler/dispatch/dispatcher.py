@@ -42,6 +42,7 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
     build_attempt_spec,
     check_next_spec,
     get_auto_memory_bytes,
+    has_attempt_spec,
 )
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
@@ -325,7 +326,7 @@ class _QueueDispatcher:
             state.schedule_poll(tick.now)
             self._skip_task(row)
             return None
-        differs = (row.templated or row.tries or row.policy.auto_memory) and row.kind == TaskKind.JOB
+        differs = row.kind == TaskKind.JOB and has_attempt_spec(tick, row)
         return compute_scheduling_key(
             state, row, build_attempt_spec(tick, row, tick.config.get_next_attempt(row)) if differs else None
         )

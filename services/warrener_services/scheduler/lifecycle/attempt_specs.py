@@ -18,6 +18,7 @@ from types import MappingProxyType
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
+from warrener.core.task_kinds import TaskKind
 from warrener.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
 from warrener.events.cache_keys import render_cached_spec
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD
@@ -40,6 +41,7 @@ from warrener.scheduling.retries import (
 )
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.plan import get_spec_size_error
+from warrener.workflows.planning.target_settings import reduce_resources
 from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
     get_memory_bytes,
@@ -90,12 +92,33 @@ def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
     return spec
 
 
+def has_attempt_spec(tick: Tick, row: TaskRow) -> bool:
+    """Return whether the result of `build_attempt_spec` may differ from the spec in a task's row."""
+    return bool(row.tries or row.templated or row.policy.auto_memory or _get_local_capacity(tick, row))
+
+
+def _get_local_capacity(tick: Tick, row: TaskRow) -> Mapping[str, int]:
+    """Return the resources of the user's own machine, if a task is a job that runs there."""
+    if row.task_queue != TaskKind.JOB:
+        return {}
+    if tick.state.local_capacity is None:
+        tick.state.local_capacity = dict(tick.tx.targets.get_default().get("local_capacity", {}))
+    return tick.state.local_capacity
+
+
 def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
     """Return the spec of a task's current or next attempt, including any increase in memory.
 
     Raises:
         TaskFailedError: If a template cannot be rendered.
     """
+    spec = _apply_attempt_memory(tick, row, attempt)
+    # The run may have been planned in a larger allocation than the one in which it is resumed or rerun.
+    capacity = _get_local_capacity(tick, row)
+    return dump_json(reduce_resources(json.loads(spec), capacity)) if capacity else spec
+
+
+def _apply_attempt_memory(tick: Tick, row: TaskRow, attempt: int) -> str:
     spec = _render_cached(tick, row, attempt)
     if row.policy.auto_memory is not None and row.wait_state.cache_attempt is None:
         return dump_json(replace_memory(json.loads(spec), get_auto_memory_bytes(tick, row, attempt)))

@@ -96,6 +96,8 @@ class SchedulerState:
     schedules: SchedulePollTimer = field(default_factory=SchedulePollTimer)
     targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     """The targets file as of the last time that a run was planned."""
+    local_capacity: dict[str, int] | None = None
+    """The resources of a single user's machine, once they have been read. They change only with a restart."""
     storage_quotas: StorageQuotas = field(default_factory=StorageQuotas)
     has_new_dead_letters: bool = True
     """Whether dead letters were stored since the last poll. Initially True, because that is unknown."""

@@ -124,3 +124,17 @@ def test_default_applies_to_jobs_without_memory_and_leaves_their_spec_alone() ->
     assert "resources" not in parsed[0].spec
     target = TargetSpec.model_validate({"defaults": {"memory": "1GiB"}, "max": {"memory": "3GiB"}})
     assert _apply_target_policy(parsed[0].policy, target, 0).auto_memory.max.memory == 3072 * MIB
+
+
+@pytest.mark.parametrize("fields", [{}, {"for_each": [1]}, {"argv": ["{{ attempt }}"]}])
+def test_job_that_was_planned_in_a_larger_allocation_starts_in_a_smaller_one(fields) -> None:
+    machine = Machine(memory_mib=1024)
+    harness, defaults = machine.harness, {"local_capacity": {"cpus": 8, "memory": 1024 * MIB}}
+    harness.submit({"a": {"argv": ["x"], "resources": {"cpus": 16, "memory": "4GiB"}} | fields})
+    harness.settle()
+    assert harness.dispatches == []
+    harness.transact(lambda tx: tx.targets.set_default(defaults, harness.now))
+    harness.crash()
+    harness.add_workers(machine.worker)
+    harness.settle()
+    assert [dispatch.body["resources"] for dispatch in harness.dispatches] == [defaults["local_capacity"]]
