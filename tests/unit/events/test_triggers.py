@@ -254,7 +254,7 @@ def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_
     assert events_harness.get_task(run).message == "note: the check filled blocks orders"
     assert events_harness.get_task(run).flags == TaskFlag.HAS_NOTE
     workflow = {"workflow": "w", "on": {"datasets": "order"}, "params": {"day": 1}, "tasks": {"a": call()}}
-    assert "did you mean 'orders'" in events_harness.client.deploy(workflow).changes[0].warnings[0]
+    assert "did you mean 'orders'" in events_harness.client.deploy(workflow).warnings[0]
     assert (
         "map.params.dya"
         in events_harness.client.apply({"sources": {"s": {"map": {"run": "w", "params": {"dya": 1}}}}})
