@@ -27,9 +27,9 @@ x-service: &service
     options: {max-size: 10m, max-file: "3"}
   healthcheck: &healthcheck
     test: [CMD, healthcheck]
-    interval: 5s
+    interval: 15s # Each check starts several processes, in every container.
     timeout: 10s # Starting the check's process can be slow on a busy host.
-    retries: 6
+    retries: 3
     start_period: 300s
   tmpfs: ["/tmp:mode=1777,size=64m"]
 
@@ -130,9 +130,9 @@ services:
     healthcheck:
       # RabbitMQ opens this port last. rabbitmq-diagnostics would start an Erlang VM for every check.
       test: [CMD, timeout, "4", bash, -c, "exec 3<>/dev/tcp/127.0.0.1/5672"]
-      interval: 5s
+      interval: 15s
       timeout: 5s
-      retries: 6
+      retries: 3
       start_period: 300s
 
   database:
@@ -158,9 +158,9 @@ services:
     healthcheck:
       # Check over TCP, because the Unix socket already answers while the database is being initialized.
       test: [CMD, pg_isready, -q, -h, 127.0.0.1, -U, warrener]
-      interval: 5s
+      interval: 15s
       timeout: 5s
-      retries: 6
+      retries: 3
       start_period: 300s
 
   # Prints emails to its log instead of delivering them. It gets none if .env names a real mail server.
