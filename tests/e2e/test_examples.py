@@ -46,17 +46,26 @@ def run_as_predicted(example: Example) -> set[str]:
     return predicted
 
 
+def call_variants(example: Example) -> None:
+    example.run("./prepare.sh")
+    example.run("warrener run variants.yaml")
+    variants = [line.split()[:2] for line in example.run("bcftools query").splitlines()]
+    assert variants == [["seq1:548", "C>A"], ["seq1:1294", "A>G"], ["seq2:505", "A>G"], ["seq2:1344", "A>C"]]
+    assert "seq2:1344" in (example.directory / "results/plots/quality.svg").read_text()
+
+
+@pytest.mark.samtools
+def test_variant_calling_finds_the_known_variants(tmp_path: Path) -> None:
+    call_variants(Example("variant-calling", tmp_path))
+
+
+@pytest.mark.slow
 @pytest.mark.samtools
 @pytest.mark.timeout(600)
 def test_variant_calling_reruns_only_the_jobs_that_a_change_affects(tmp_path: Path) -> None:
     with copy_example("variant-calling", tmp_path) as example:
         calls, plot = example.directory / "results/calls/all.vcf", example.directory / "results/plots/quality.svg"
-        example.run("./prepare.sh")
-        example.run("warrener run variants.yaml")
-        variants = [line.split()[:2] for line in example.run("bcftools query").splitlines()]
-        assert variants == [["seq1:548", "C>A"], ["seq1:1294", "A>G"], ["seq2:505", "A>G"], ["seq2:1344", "A>C"]]
-        assert "seq2:1344" in plot.read_text()
-
+        call_variants(example)
         assert run_as_predicted(example) == set()
 
         example.run("sed -i 1,1000d data/samples/B.fastq")

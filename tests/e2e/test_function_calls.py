@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sampling import case_count
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
 from warrener.client.blocking_function_calls import RemoteExecutor
@@ -240,12 +241,13 @@ async def test_sync_client_works_inside_running_event_loop(client: Client) -> No
 
 
 def test_calls_survive_crash_of_up_without_loss_or_duplication(client: Client, up: UpProcess) -> None:
-    results = client.map("sums.note", name=repeat("notes"), n=range(1_000), in_flight=500)
-    seen = [next(results) for _ in range(200)]
+    count = case_count(1_000)
+    results = client.map("sums.note", name=repeat("notes"), n=range(count), in_flight=count // 2)
+    seen = [next(results) for _ in range(count // 5)]
     up.kill()
     up.start()
-    assert seen + list(results) == list(range(1_000))
-    assert _runs(client, "sums-note") == 1_000
+    assert seen + list(results) == list(range(count))
+    assert _runs(client, "sums-note") == count
 
 
 def _runs(client: Client, workflow: str) -> int:

@@ -17,6 +17,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.rabbitmq import RabbitMQNode
 from warrener import Client
 from warrener.core.ids import new_run_id
 
@@ -35,10 +36,12 @@ EXAMPLE_WORKFLOW = {
 
 
 @pytest.fixture(scope="module")
-def fleet() -> Iterator[LocalInstallation]:
+def fleet(rabbitmq: RabbitMQNode) -> Iterator[LocalInstallation]:
     with (
         tempfile.TemporaryDirectory(prefix="warrener-amqp-") as directory,
-        LocalInstallation(Path(directory), database="sqlite") as fleet,
+        LocalInstallation(
+            Path(directory), database="sqlite", settings={"WARRENER_BROKER": rabbitmq.create_vhost()}
+        ) as fleet,
     ):
         fleet.start("scheduler", "job_submission", "gateway")
         fleet.wait_until("job_submission", lambda: '"scheduling"' in fleet.read_log("scheduler"))
@@ -94,4 +97,4 @@ async def test_plain_amqp_worker_handles_grant_that_arrives_before_confirm(monke
 
 
 def _own(fleet: LocalInstallation) -> dict[str, str]:
-    return {"WARRENER_KEYS": str(fleet.state / "keys"), "WARRENER_BROKER": fleet.rabbitmq.url}
+    return {"WARRENER_KEYS": str(fleet.state / "keys"), "WARRENER_BROKER": fleet.settings["WARRENER_BROKER"]}

@@ -33,8 +33,8 @@ WORKFLOW = {
     "params": {"code": 0},
     "tasks": {"t": {"shell": "exit $CODE", "env": {"CODE": "{{ params.code }}"}}},
 }
-MEMORY = ("set_vm_memory_high_watermark", "0.00001", "0.4")
-DISK = ("set_disk_free_limit", "1000GB", "50MB")
+MEMORY = ("vm_memory_monitor:set_vm_memory_high_watermark", "0.00001", "0.4")
+DISK = ("rabbit_disk_monitor:set_disk_free_limit", '"1000GB"', '"50MB"')
 _numbers = itertools.count()
 
 Connect = Callable[[str], RabbitMQBroker]
@@ -57,12 +57,12 @@ async def connect() -> AsyncIterator[Connect]:
 @asynccontextmanager
 async def alarm(node: RabbitMQNode, what: tuple[str, str, str] = MEMORY) -> AsyncIterator[Callable[[], None]]:
     """Raise a resource alarm. It is cleared on exit, or earlier if the test calls the yielded function."""
-    command, too_low, usual = what
-    await asyncio.to_thread(node.ctl, command, too_low)
+    function, too_low, usual = what
+    await asyncio.to_thread(node.evaluate, f"{function}({too_low}).")
     try:
-        yield lambda: node.ctl(command, usual)
+        yield lambda: node.evaluate(f"{function}({usual}).")
     finally:
-        await asyncio.to_thread(node.ctl, command, usual)
+        await asyncio.to_thread(node.evaluate, f"{function}({usual}).")
 
 
 def make_message(text: str) -> Message:

@@ -146,7 +146,7 @@ class RabbitMQNode:
         env = {**os.environ, **self._environment()}
         return run_command(command, description=f"rabbitmqctl {' '.join(args)}", env=env, cwd=self.directory)
 
-    def _evaluate(self, expressions: str) -> None:
+    def evaluate(self, expressions: str) -> None:
         """Evaluate Erlang expressions on this node. Unlike rabbitmqctl, `erl_call` starts no Erlang VM of its own."""
         program = find_program("erl_call", package="erlang-base")
         address = f"{self.location.address}:{self._dist_port}"
@@ -167,7 +167,7 @@ class RabbitMQNode:
         """Return the URL of an empty virtual host."""
         self._vhosts_made += 1
         name = f"t{self._vhosts_made}"
-        self._evaluate(
+        self.evaluate(
             f'rabbit_vhost:add(<<"{name}">>, <<"tests">>), rabbit_auth_backend_internal:set_permissions('
             f'<<"{USER}">>, <<"{name}">>, <<".*">>, <<".*">>, <<".*">>, <<"tests">>).'
         )
@@ -177,7 +177,7 @@ class RabbitMQNode:
         """Create a user with these permissions in the virtual host of `url`, and return the URL for that user."""
         vhost = url.rpartition("/")[2] or "/"
         allowed = ", ".join(f'<<"{item}">>'.replace("\\", "\\\\") for item in (configure, write, read))
-        self._evaluate(
+        self.evaluate(
             f'begin rabbit_auth_backend_internal:add_user(<<"{name}">>, <<"{PASSWORD}">>, <<"tests">>),'
             f' rabbit_auth_backend_internal:set_permissions(<<"{name}">>, <<"{vhost}">>, {allowed}, <<"tests">>) end.',
         )
@@ -188,12 +188,12 @@ class RabbitMQNode:
         """Import definitions in JSON. Delete their users on exit, because all virtual hosts share the user names."""
         (self.directory / "definitions.json").write_text(definitions)
         read = f'{{ok, Text}} = file:read_file("{self._home}/definitions.json")'
-        self._evaluate(f"{read}, ok = rabbit_definitions:import_raw(Text).")  # `import_definitions` may not wait.
+        self.evaluate(f"{read}, ok = rabbit_definitions:import_raw(Text).")  # `import_definitions` may not wait.
         try:
             yield
         finally:
             names = ",".join(f'<<"{user["name"]}">>' for user in json.loads(definitions)["users"])
-            self._evaluate(f'[rabbit_auth_backend_internal:delete_user(U, <<"tests">>) || U <- [{names}]].')
+            self.evaluate(f'[rabbit_auth_backend_internal:delete_user(U, <<"tests">>) || U <- [{names}]].')
 
     def _get_process(self) -> ManagedProcess:
         if self._node is None:
