@@ -101,7 +101,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         group_positions.update(
             (path, (index + 0.5) / len(group_positions)) for index, path in enumerate(group_positions)
         )
-    positions = files[True] | files[False]
+    # The long files finish early, and the short unit tests keep all workers busy until the end.
+    positions = files[True] | {path: 0.8 * position for path, position in files[False].items()}
     items.sort(key=lambda item: positions[item.path])
 
 

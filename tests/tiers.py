@@ -8,6 +8,7 @@ that starts a server without the matching marker fails, so it cannot end up in t
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 from collections import Counter
@@ -19,6 +20,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sampling import SAMPLE_DIVISOR, sample
 from tests.support.servers import kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
 from tests.support.servers.oidc import GLEWLWYD, VAULT
@@ -180,6 +182,9 @@ REQUIREMENTS = {
     "root": Requirement(
         "mounts file systems or creates network namespaces", Tier.ALL, ("small_disk",), skip_reason=_unless_root
     ),
+    "expensive": Requirement(
+        "needs no server, but too much CPU time for the fast tier", Tier.STANDARD, directories=("reference", "security")
+    ),
     "slow": Requirement(
         "takes several seconds or more, because of real timeouts or large input", Tier.ALL, ("sample_server",)
     ),
@@ -209,6 +214,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for name, requirement in REQUIREMENTS.items():
         config.addinivalue_line("markers", f"{name}: {requirement.description} (tier: {requirement.tier.name.lower()})")
+    config.addinivalue_line("markers", "sampled: the lower tiers run only a seeded sample of this test's parameters")
     config.addinivalue_line(
         "markers", f"flaky(reason): a failure is reported but does not fail the run; at most {MAX_FLAKY_TESTS} tests"
     )
@@ -233,15 +239,29 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     _tolerate_flaky_tests(items)
     selected_tier = Tier[config.getoption("tier").upper()]
+    eligible = [item for item in items if tier_of(item) <= selected_tier]
+    kept = set(eligible if selected_tier is Tier.ALL else _sample_parameters(eligible))
     selected, deselected = [], []
     for item in items:
-        (selected if tier_of(item) <= selected_tier else deselected).append(item)
+        (selected if item in kept else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
     for item in items:
         for name in sorted(requirements_of(item)):
             if reason := REQUIREMENTS[name].skip_reason():
                 item.add_marker(pytest.mark.skip(reason=reason))
+
+
+def _sample_parameters(items: Iterable[pytest.Item]) -> Generator[pytest.Item]:
+    """Yield the tests, but only some cases of those that are marked `sampled`."""
+    cases_by_test: dict[str, list[pytest.Item]] = {}
+    for item in items:
+        if item.get_closest_marker("sampled"):
+            cases_by_test.setdefault(item.nodeid.partition("[")[0], []).append(item)
+        else:
+            yield item
+    for cases in cases_by_test.values():
+        yield from sample(cases, math.ceil(len(cases) / SAMPLE_DIVISOR))
 
 
 def _tolerate_flaky_tests(items: Iterable[pytest.Item]) -> None:

@@ -133,6 +133,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_client_creates_a_project_and_returns_the_value_of_a_python_workflow(project: Path) -> None:
     (project / "queue.py").unlink()
     (project / "days.py").write_text(DATES)
@@ -170,6 +171,7 @@ def test_dry_run_starts_no_scheduler_and_opens_nothing_that_project_file_names(p
     assert not (project / ".warrener/site/spool").exists()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("event", ["nothing", "killed", "environment changed", "not needed"])
 def test_preloaded_process_becomes_the_server_or_leaves_nothing(
     project: Path, monkeypatch: pytest.MonkeyPatch, event: str

@@ -39,6 +39,7 @@ def test_example_passes_conformance_suite(installed: dict[str, str], tmp_path: P
     assert " passed" in done.stdout
 
 
+@pytest.mark.slow
 def test_workflow_from_readme_runs_only_with_plugin(installed: dict[str, str]) -> None:
     (workflow,) = re.findall(r"```yaml\n(.*?)```", (EXAMPLE / "README.md").read_text(), re.DOTALL)
     with tempfile.TemporaryDirectory(prefix="warrener-") as name:  # The path of a Unix socket must be short.

@@ -13,6 +13,7 @@ ON_A_CLUSTER = pytest.param(
 )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shape", ["branches", "classes", "maps", ON_A_CLUSTER])
 def test_every_run_is_accounted_for(shape: str) -> None:
     command = [
@@ -33,6 +34,7 @@ def test_every_run_is_accounted_for(shape: str) -> None:
     assert sums["succeeded"] + sums["failed"] == 5
 
 
+@pytest.mark.slow
 def test_every_occurrence_announcement_and_run_is_accounted_for() -> None:
     command = [
         sys.executable,

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.servers.process import find_free_port
 from tests.support.terminal import Terminal
 
 
+@pytest.mark.slow
 def test_first_administrator_adds_a_user_who_runs_a_workflow(tmp_path: Path) -> None:
     (tmp_path / "hello.yaml").write_text("workflow: hello\ntasks:\n  greet: {shell: echo hello}\n")
     url = f"http://127.0.0.1:{find_free_port()}"

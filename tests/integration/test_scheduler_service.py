@@ -280,6 +280,7 @@ async def test_config_can_change_while_scheduler_runs(testbed: SchedulerTestbed)
         beating.cancel()
 
 
+@pytest.mark.slow
 async def test_large_run_is_planned_outside_scheduler_loop(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -93,6 +93,7 @@ async def test_broker_connection_uses_tls_and_verifies_certificate(
         RabbitMQBroker.connect(f"{address}?cafile=/absent", name="test")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("command", "variable"),
     [

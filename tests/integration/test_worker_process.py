@@ -119,6 +119,7 @@ async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: s
             assert report.output == 8
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("point", ["worker.spooled", "worker.reported", "worker.receipt-received"])
 async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with run_fake_scheduler(amqp_url, tmp_path) as scheduler:

@@ -192,6 +192,7 @@ async def test_client_warns_of_recipients_that_cannot_be_reached(
     assert ("until it is confirmed" in unconfirmed, "no public" in private, "canary" in private) == (True, True, False)
 
 
+@pytest.mark.slow
 async def test_embedded_server_notifies_before_it_stops(tmp_path: Path, web: WebServer) -> None:
     notify = [ADA, web.url("/canary"), f"http://127.0.0.1:{find_closed_port()}/canary"]
     workflow = {"workflow": "w", "notify": notify, "tasks": {"t": {"shell": "echo no such file >&2; exit 3"}}}

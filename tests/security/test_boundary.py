@@ -307,6 +307,7 @@ def test_planning_cost_of_one_submission_is_limited(
     assert_other_run_finishes(harness, call_worker)
 
 
+@pytest.mark.slow
 def test_ten_thousand_ordinary_runs_are_planned_together(harness: SchedulerHarness) -> None:
     tasks = {"a": {"argv": ["true", "{{ run.id }}"]}, "b": {"argv": ["{{ params.x }}"]}}
     definition = WorkflowDefinition.parse({"workflow": "w", "params": {"x": ""}, "tasks": tasks})

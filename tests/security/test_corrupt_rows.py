@@ -56,6 +56,7 @@ DAMAGES = (
 )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("damage", [*DAMAGES, "name = name"])
 @pytest.mark.parametrize("state", ["ready", "running", "waiting"])
 def test_corrupt_task_row_does_not_block_other_runs(damage: str, state: str) -> None:
@@ -188,6 +189,7 @@ def test_cancelling_run_with_corrupt_task_keeps_slot_count_correct(damage: str) 
     assert (harness.get_run(run).state, task_queue.in_flight) == ("cancelled", 0)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("column", [column.name for column in tasks_table.c if not column.primary_key])
 def test_run_can_be_cancelled_whatever_a_task_column_contains(column: str) -> None:
     """Each value is written to a running, a ready and a waiting task, in a run of its own."""

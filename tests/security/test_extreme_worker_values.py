@@ -73,6 +73,7 @@ def distort(value: Any, schema: dict[str, Any], definitions: dict[str, Any], rng
     return rng.choice(OUTPUTS)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_ticks_accept_fields_at_their_limits(seed: int) -> None:
     rng, harness = Random(seed), SchedulerHarness()

@@ -337,6 +337,7 @@ async def test_markers_are_there_to_leak(site: TwoProjects, path: str, markers: 
         assert MARKER in (await send(site, request, site.tokens["viewer"], project=""))[1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "case", [case for case in READS if "~" not in case.request or "/files/" in case.request], ids=str
 )
@@ -362,6 +363,7 @@ async def check_case(site: TwoProjects, case: Case, credentials: dict[str, dict[
             request = None
 
 
+@pytest.mark.slow
 async def test_lowering_any_role_changes_a_status(site: TwoProjects) -> None:
     """This shows that the table decides, and that the statuses of the matrix are precise enough to notice."""
     lower = {Role.SUBMITTER: Role.VIEWER, Role.MAINTAINER: Role.SUBMITTER}

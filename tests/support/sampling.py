@@ -16,13 +16,14 @@ T = TypeVar("T")
 
 RUN_ALL = bool(os.environ.get("TEST_ALL"))
 SEED = int(os.environ.get("TEST_SEED") or 0)
+SAMPLE_DIVISOR = 5
 is_lower_tier = False
 """Whether pytest runs the fast or the standard tier. `conftest.py` sets this before the tests are collected."""
 
 
 def case_count(full: int) -> int:
     """Return how many random cases an expensive property test tries: `full`, or a fifth of it in the lower tiers."""
-    return math.ceil(full / 5) if is_lower_tier and not RUN_ALL else full
+    return math.ceil(full / SAMPLE_DIVISOR) if is_lower_tier and not RUN_ALL else full
 
 
 def sample(values: Collection[T], number: int) -> list[T]:

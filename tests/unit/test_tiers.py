@@ -41,6 +41,19 @@ def test_fixtures_decide_the_markers_and_the_tier(pytester, arguments, selected)
     assert [line.partition("::")[2] for line in result.outlines if "::" in line] == selected
 
 
+@pytest.mark.parametrize(("tier", "count"), [("fast", 2), ("standard", 2), ("all", 6)])
+def test_only_the_highest_tier_runs_every_case_of_a_sampled_test(pytester, monkeypatch, tier, count):
+    monkeypatch.setattr("tests.support.sampling.RUN_ALL", False)
+    source = """
+    import pytest
+
+    @pytest.mark.sampled
+    @pytest.mark.parametrize("case", range(6))
+    def test_matrix(case): ...
+    """
+    run(pytester, source, "--tier", tier).assert_outcomes(passed=count)
+
+
 def test_starting_a_server_without_its_marker_fails(pytester):
     source = """
     from tests.support.servers.process import ManagedProcess

@@ -87,6 +87,7 @@ async def test_failed_write_affects_only_its_own_submission(raw: httpx.AsyncClie
     assert [answer.status_code for answer in answers] == [202] * 6 + [500] + [202] * 5
 
 
+@pytest.mark.slow
 async def test_large_workflow_is_accepted_without_blocking_other_requests(client: AsyncClient) -> None:
     tasks = {f"t{n}": {"call": {"function": "app.noop", "args": {"x": "x" * 200}}} for n in range(5_000)}
     submitting = asyncio.create_task(client.submit({"workflow": "large", "tasks": tasks}))

@@ -93,6 +93,7 @@ def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
     assert build(load()).package.digest == package.digest
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("file", "old", "new", "changes"),
     [

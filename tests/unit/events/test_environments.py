@@ -47,6 +47,7 @@ def finish(harness: EventsHarness, kind: str, name: str = "", **report: Any) -> 
     return active
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("join", JoinMode)
 @pytest.mark.parametrize("is_built_first", [True, False])
 def test_environment_never_changes_whether_a_job_runs(
@@ -157,6 +158,7 @@ def test_sub_workflow_inherits_the_rendered_default(harness: EventsHarness) -> N
     }
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("fields", [{}, {"cache": True}, {"argv": ["true", "finally"]}])
 def test_environment_that_disappears_during_a_run_is_rebuilt_once(
     harness: EventsHarness, fields: dict[str, Any]
@@ -270,6 +272,7 @@ UNNEEDED = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("build", ["ready", "dispatched", "running"])
 @pytest.mark.parametrize(("fields", "report", "state"), UNNEEDED)
 def test_run_does_not_wait_for_a_build_that_no_job_needs(

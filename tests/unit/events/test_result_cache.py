@@ -190,6 +190,7 @@ def is_hit(
     return len(events_harness.dispatches) == before
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("scope", "shares_with"),
     [
@@ -219,6 +220,7 @@ def square_all(events_harness: EventsHarness, tasks: Any, top: Any = None) -> li
     )
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("shape", ["map", "wide map", "chain", "sub-workflows", "chain of sub-workflows", "nested"])
 def test_explicit_key_is_specific_to_item_value(events_harness: EventsHarness, shape: str) -> None:
     cached = call(cache={"key": "monday"}, args={"n": "{{ item }}"})

@@ -35,6 +35,7 @@ def outcomes(events_harness: EventsHarness) -> list[str]:
     return [delivery.outcome for delivery in reversed(events_harness.client.list_history("trigger/w"))]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_paused", [False, True])
 @pytest.mark.parametrize(
     ("on", "paths", "runs"),

@@ -103,6 +103,7 @@ def test_restarted_worker_finishes_interrupted_commit(tmp_path: Path) -> None:
         assert testbed.files == NEW
 
 
+@pytest.mark.expensive
 def test_rollback_of_interrupted_commit_leaves_all_outputs_or_none(tmp_path: Path) -> None:
     for testbed in killed_at_each_step(tmp_path, commit_all_outputs):
         testbed.get_attempt_dir(1).roll_back_outputs(testbed.run)
@@ -161,12 +162,14 @@ def commit_over_inputs(testbed: WorkDirTestbed) -> None:
     testbed.get_attempt_dir(1).remove()
 
 
+@pytest.mark.expensive
 def test_next_attempt_finds_the_original_files_wherever_the_first_was_killed(tmp_path: Path) -> None:
     for testbed in killed_at_each_step(tmp_path, commit_over_inputs):
         testbed.get_attempt_dir(2).prepare(testbed.run)
         assert testbed.files == OLD
 
 
+@pytest.mark.expensive
 def test_interrupted_rollback_is_finished_by_the_following_attempt(tmp_path: Path) -> None:
     for testbed in killed_at_each_step(
         tmp_path, lambda testbed: testbed.get_attempt_dir(2).prepare(testbed.run), before=commit_over_inputs
@@ -273,6 +276,7 @@ def test_another_attempt_of_an_iteration_finds_the_outputs_of_the_previous_itera
     assert testbed.files == NEW | {"table": "iteration 2", "parts": None, "parts/2": "new"}
 
 
+@pytest.mark.expensive
 def test_loop_can_start_over_wherever_an_iteration_was_killed(tmp_path: Path) -> None:
     for testbed in killed_at_each_step(
         tmp_path, lambda testbed: testbed.get_attempt_dir(2).prepare(testbed.run, 2), before=commit_over_inputs

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -63,6 +64,7 @@ def test_metric_names_are_unique() -> None:
     assert len(names) == len(set(names))
 
 
+@pytest.mark.expensive
 def test_scheduler_and_workers_start_without_prometheus_client_and_opentelemetry() -> None:
     script = """
 import asyncio, sys

@@ -46,6 +46,7 @@ class Cluster:
         return self.client.get_task(self.run, "a")
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("loses_contact", [False, True])
 def test_all_views_follow_any_change_of_phase(loses_contact: bool) -> None:
     cluster = Cluster()

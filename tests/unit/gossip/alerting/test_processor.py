@@ -175,6 +175,7 @@ def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> No
 # ── Clock skew ──
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("ahead", [timedelta(days=-400), timedelta(hours=12)], ids=str)
 def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, tmp_path: Path) -> None:
     async def main() -> None:

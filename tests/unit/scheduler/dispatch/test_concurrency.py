@@ -24,6 +24,7 @@ def cluster() -> ClusterHarness:
     return found
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("when_full", "expected_states"),
     [("queue", "sss"), ("replace_waiting", "scs"), ("cancel_running", "ccs")],

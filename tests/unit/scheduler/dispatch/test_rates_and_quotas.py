@@ -88,6 +88,7 @@ def test_limit_is_not_reserved_needlessly(
     assert (len(cluster.list_starts(light)) < 9) == is_reserved
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_rate_limit_allows_burst_then_steady_rate(schedulers: int) -> None:
     cluster = ClusterHarness(schedulers)
@@ -173,6 +174,7 @@ class LimitFaultScenario:
         )
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_LIMITS", "200"))), case_count(20)))
 def test_no_limit_is_exceeded_or_leaked_under_random_faults(seed: int) -> None:
     scenario = LimitFaultScenario(seed)

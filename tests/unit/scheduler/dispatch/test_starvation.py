@@ -44,6 +44,7 @@ def wait_under_load(cluster: ClusterHarness, task: dict[str, Any], load: dict[st
     return run
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(("slots", "schedulers"), [(1, 1), (3, 1), (3, 2)])
 def test_short_task_is_not_starved_by_longer_tasks_of_newer_runs(slots: int, schedulers: int) -> None:
     cluster = make_two_worker_cluster(schedulers=schedulers)

@@ -141,6 +141,7 @@ def test_failed_membership_does_not_shorten_lease(harness: SchedulerHarness, wor
     assert harness.get_task(run).state is TaskState.READY
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("full", [False, True])
 def test_false_and_flapping_membership_never_ends_live_attempt(
     harness: SchedulerHarness, worker: FakeWorker, full: bool

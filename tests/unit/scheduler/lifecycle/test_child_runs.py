@@ -294,6 +294,7 @@ def test_python_workflow_can_run_sub_workflow() -> None:
     assert outer.parse().children["inner"].task_names == ("b",)
 
 
+@pytest.mark.expensive
 def test_many_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     run = submit(harness, {"each": {"workflow": "inner", "for_each": list(range(12))}}, inner=inner)
@@ -306,6 +307,7 @@ def test_many_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> 
     harness.check_invariants()
 
 
+@pytest.mark.expensive
 def test_child_runs_of_parallel_tasks_also_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     run = submit(harness, {f"a{n}": {"workflow": "inner"} for n in range(12)}, inner=inner)
@@ -371,6 +373,7 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     assert (harness.get_states(run), len(harness.list_runs())) == ({"clean": TaskState.DEFERRED}, 3)
 
 
+@pytest.mark.expensive
 def test_total_task_count_of_nested_maps_is_limited(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     deepest = {"tasks": {f"t{n}": call() for n in range(3)}}
     middle = {"tasks": {"each": {"workflow": "deepest", "for_each": {"over": list(range(1_000)), "max_parallel": 1}}}}

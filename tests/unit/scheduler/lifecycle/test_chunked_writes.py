@@ -118,6 +118,7 @@ COMMANDS: list[tuple[CommandAction, dict[str, Any]]] = [
 ]
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("seed", sample(range(400), case_count(40)))
 def test_reopening_in_chunks_matches_reopening_in_one_tick(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(seed)
@@ -177,6 +178,7 @@ def create_failed_parent_and_child(harness: SchedulerHarness, call_worker: FakeW
     return run, child.id
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ticks", range(5))
 @pytest.mark.parametrize("is_large", [False, True])
 def test_cancel_and_pause_reach_child_run_that_is_being_reopened(
@@ -200,6 +202,7 @@ def test_cancel_and_pause_reach_child_run_that_is_being_reopened(
     harness.check_invariants()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ticks", range(5))
 @pytest.mark.parametrize("is_large", [False, True])
 def test_cancelling_task_cancels_its_child_run_that_is_being_reopened(

@@ -32,6 +32,7 @@ def store_commands(run: RunDriver, *commands: tuple[Any, dict[str, Any]]) -> Non
     run.harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=new))))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_each_name_becomes_one_task_despite_repeats_and_crashes(seed: int) -> None:
     rng, run, sent = Random(seed), RunDriver(DRIVER), {"last"}
@@ -53,6 +54,7 @@ def test_each_name_becomes_one_task_despite_repeats_and_crashes(seed: int) -> No
     assert (run.state, run.harness.get_run(run.run).tasks) == (result, len(sent) + 1)
 
 
+@pytest.mark.expensive
 def test_run_grows_beyond_the_limit_of_revisions_without_a_new_definition() -> None:
     run = RunDriver(DRIVER)
     digest = run.harness.get_run(run.run).digest

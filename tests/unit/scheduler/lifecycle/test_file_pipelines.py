@@ -200,6 +200,7 @@ def test_parameter_cannot_add_a_wildcard_to_a_glob(pipeline: Pipeline) -> None:
     assert "a value in a glob cannot contain" in str(pipeline.harness.get_task(pipeline.run, 0).message)
 
 
+@pytest.mark.slow
 def test_glob_lists_thousands_of_files_in_pages(pipeline: Pipeline) -> None:
     pipeline.add_files(*(f"{n:040}.fq" for n in range(3_000)))
     pipeline.submit(a=job(for_each={"over": "data/*.fq", "max_parallel": 1}))

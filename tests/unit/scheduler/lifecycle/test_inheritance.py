@@ -117,6 +117,7 @@ def test_limit_applies_to_tasks_of_all_child_runs(where: str) -> None:
     assert driver.state == RunState.SUCCEEDED
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 def test_max_parallel_is_shared_with_child_runs(seed: int) -> None:
     rng = Random(seed)

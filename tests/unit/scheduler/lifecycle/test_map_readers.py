@@ -168,6 +168,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.finish_and_assert_succeeded("each[c]")
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("make", "description"),
     [
@@ -333,6 +334,7 @@ def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkey
     assert reading.states["each[]"] is TaskState.FAILED
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("size", [1_200, pytest.param(20_000, marks=pytest.mark.slow)])
 def test_stored_result_is_mapped_and_gathered_by_reference(
     harness: SchedulerHarness, tmp_path: Path, size: int
