@@ -212,7 +212,7 @@ def postgresql() -> Iterator[PostgreSQLServer]:
     """Provide one PostgreSQL server for all tests."""
     # PostgreSQL does not run as root, and only the current user can enter pytest's temporary directory.
     with tempfile.TemporaryDirectory(prefix="warrener-postgresql-") as directory:
-        server = PostgreSQLServer(Path(directory), fsync=False)
+        server = PostgreSQLServer(Path(directory))
         try:
             server.start()
             yield server

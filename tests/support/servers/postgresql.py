@@ -37,9 +37,8 @@ class PostgreSQLServer:
     `postgres` (or `nobody`), who must be able to reach it.
     """
 
-    def __init__(self, directory: Path, location: NetworkLocation = LOOPBACK, *, fsync: bool = True) -> None:
-        """Prepare a server. Without `fsync` it is faster, and its data still survives `kill`."""
-        self.directory, self.location, self._fsync = directory, location, fsync
+    def __init__(self, directory: Path, location: NetworkLocation = LOOPBACK) -> None:
+        self.directory, self.location = directory, location
         self.port = find_free_port()
         self._user = _get_unprivileged_user()
         self._server: ManagedProcess | None = None
@@ -59,7 +58,6 @@ class PostgreSQLServer:
         command = [
             _find_binary("postgres"), "-D", self._data, "-h", self.location.address, "-p", str(self.port),
             "-c", "unix_socket_directories=", "-c", "max_connections=200", "-c", "log_min_messages=warning",
-            "-c", f"fsync={self._fsync}",
         ]  # fmt: skip
         log = self.directory / "postgresql.log"
         self._server = ManagedProcess.start(
