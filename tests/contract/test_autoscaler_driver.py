@@ -61,6 +61,7 @@ async def test_group_scales_to_requested_size(make_driver: DriverFactory) -> Non
         await scale_to(driver, count)
 
 
+@pytest.mark.expensive
 async def test_scaling_is_idempotent_across_restarts(make_driver: DriverFactory) -> None:
     await make_driver().scale(2, {})
     seen = await make_driver().list_members()

@@ -11,6 +11,8 @@ import pytest
 
 from warrener.runtime.gc_tuning import GC_THRESHOLDS
 
+pytestmark = pytest.mark.expensive
+
 
 def printed_by(code: str) -> str:
     """Run `code` in a fresh Python interpreter, and return its output."""

@@ -19,6 +19,8 @@ import warrener_plugins
 import warrener_services
 from tests.support.complexity import is_superlinear
 
+pytestmark = pytest.mark.expensive
+
 PIECES = (
     "a", "Z", "0", "é", " ", "\n", "-", "_", ".", "/", ":", "=", "%", "\\", "'", '"', "+", "a-", "a.", "a_", "0.", "1e",
     "1s", "a@", "://", "://a:", "a://b:c", "password", "password=", 'password="', "password='\\", "token ", "api_",

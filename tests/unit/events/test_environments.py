@@ -19,6 +19,8 @@ from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.joins import JoinMode
 
+pytestmark = pytest.mark.expensive
+
 BUILT = {"path": "/first", "digest": "d", "packages": ["six==1.16.0"]}
 JOB = {"argv": ["true"], "pip": ["six"]}
 
@@ -47,7 +49,6 @@ def finish(harness: EventsHarness, kind: str, name: str = "", **report: Any) -> 
     return active
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("join", JoinMode)
 @pytest.mark.parametrize("is_built_first", [True, False])
 def test_environment_never_changes_whether_a_job_runs(
@@ -158,7 +159,6 @@ def test_sub_workflow_inherits_the_rendered_default(harness: EventsHarness) -> N
     }
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("fields", [{}, {"cache": True}, {"argv": ["true", "finally"]}])
 def test_environment_that_disappears_during_a_run_is_rebuilt_once(
     harness: EventsHarness, fields: dict[str, Any]

@@ -10,6 +10,8 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, make_job_worker
 
+pytestmark = pytest.mark.expensive
+
 TODAY = {"workflow": "up", "runs": "TODAY"}
 TASK_OR_ITEM = pytest.mark.parametrize(("more", "key"), [({}, "k"), ({"for_each": ["k"]}, "{{ item }}")])
 

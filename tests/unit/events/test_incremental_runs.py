@@ -21,6 +21,8 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.db.rows.tasks import from_visible_attempt, to_visible_attempt
 from warrener.workflows.planning.definition import WorkflowDefinition
 
+pytestmark = pytest.mark.expensive
+
 NEW = "no earlier result"
 FORCED = "it is forced to run"
 LARGE = {"SIZE": str(2 * 1024 * 1024)}
@@ -53,7 +55,6 @@ def harness(tmp_path: Path) -> CacheHarness:
     return create_harness(tmp_path)
 
 
-@pytest.mark.expensive
 def test_only_jobs_downstream_of_a_change_run_again(harness: CacheHarness) -> None:
     assert [*harness.run(PIPELINE).values()] == [NEW] * 7
     for name in SOURCES:
@@ -145,7 +146,6 @@ def test_defaults_apply_to_sub_workflows_and_skip_tasks_that_cannot_be_cached(ha
         WorkflowDefinition.parse({"workflow": "w", "tasks": ONE_JOB, "defaults": {"cache": {"key": "k"}}})
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("shape", ["task", "map", "each"])
 def test_needs_without_a_file_invalidates_when_upstream_ran_again(harness: CacheHarness, shape: str) -> None:
     load = step("{{ item }}.done", inputs=["data/{{ item }}"], for_each=["A", "B"])
@@ -208,7 +208,6 @@ def test_outputs_are_not_shared_with_a_run_whose_jobs_could_modify_them(harness:
     assert len({path.read_bytes() for path in paths}) == 1
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("env", [{}, LARGE])
 @pytest.mark.parametrize("damage", ["deleted", "modified"])
 def test_damaged_output_is_a_miss(harness: CacheHarness, damage: str, env: Any) -> None:
@@ -284,7 +283,6 @@ def test_visible_attempts_are_numbered_without_gaps(hidden: set[int]) -> None:
         assert (to_visible_attempt(stored, numbers), from_visible_attempt(visible, numbers)) == (visible, stored)
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("how", ["force", "rerun"])
 def test_forced_tasks_replace_their_results_in_maps_and_sub_workflows(harness: CacheHarness, how: str) -> None:
     tasks = {
@@ -393,7 +391,6 @@ def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: l
         assert harness.get_output_path("plot").read_text() == incremental
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("later", [
     {"b": step("data/C", inputs=["out"])},
     {"b": step("data/{{ item }}", inputs=["out"], for_each=["A", "C"])},
@@ -445,7 +442,6 @@ def test_sub_workflow_that_awaits_something_is_not_cached_by_default() -> None:
     assert WorkflowDefinition.parse(definition).task_templates[0].uncached_reason == "it has awaits"
 
 
-@pytest.mark.expensive
 def test_dry_run_predicts_failure_for_missing_input_unless_it_may_still_appear(harness: CacheHarness) -> None:
     harness.run(PIPELINE)
     (harness.project / "data/B").unlink()

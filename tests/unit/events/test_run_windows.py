@@ -17,6 +17,8 @@ from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.timetables.relative_windows import parse_window
 
+pytestmark = pytest.mark.expensive
+
 
 def start_waiting_run(events_harness: EventsHarness, runs: str, **more: Any) -> str:
     return events_harness.start_run(
@@ -246,7 +248,6 @@ def test_missing_history_is_tolerated_by_default_only_for_own_workflow(
     )
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("schedule", ["none", "kept", "changed"])
 def test_retention_does_not_change_window_results(events_harness: EventsHarness, schedule: str) -> None:
     if schedule != "none":
@@ -304,7 +305,6 @@ def test_purged_outcome_satisfies_no_window(events_harness: EventsHarness, monke
     )
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("runs", ["TODAY-3..TODAY-1", "LAST_RUN-2..LAST_RUN"])
 @pytest.mark.parametrize("how", ["failed", "force"])
 def test_window_waits_for_backfill_that_repairs_it(events_harness: EventsHarness, how: str, runs: str) -> None:

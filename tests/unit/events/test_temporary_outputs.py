@@ -26,6 +26,8 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.run_admission import build_definition_row
 
+pytestmark = pytest.mark.expensive
+
 ITEMS = ["A", "B"]
 
 
@@ -115,7 +117,6 @@ RESULTS = ["sorted/A", "sorted/B", "stats/A", "stats/B"]
 EDITED = {"argv": ["step", "2"]}
 
 
-@pytest.mark.expensive
 def test_an_item_is_deleted_after_its_own_readers_and_nothing_runs_again(harness: Pipelines) -> None:
     harness.begin(chain())
     while attempts := [attempt for attempt in harness.list_in_flight() if attempt.task_name != "stats[B]"]:
@@ -128,7 +129,6 @@ def test_an_item_is_deleted_after_its_own_readers_and_nothing_runs_again(harness
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
-@pytest.mark.expensive
 def test_a_chain_is_recreated_once_for_two_readers_and_is_reported(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     edited = chain(sort=EDITED, stats=EDITED)
@@ -147,7 +147,6 @@ def test_a_chain_is_recreated_once_for_two_readers_and_is_reported(harness: Pipe
     assert harness.begin(edited).complete() == []
 
 
-@pytest.mark.expensive
 def test_only_the_item_that_a_new_task_reads_is_recreated(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     tasks = chain(peek=step(["mapped/B"], "peek"))
@@ -156,7 +155,6 @@ def test_only_the_item_that_a_new_task_reads_is_recreated(harness: Pipelines) ->
     assert harness.begin(tasks).complete() == expected
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("is_large", [False, True])
 def test_rerunning_a_reader_recreates_its_input(
     harness: Pipelines, monkeypatch: pytest.MonkeyPatch, is_large: bool
@@ -168,7 +166,6 @@ def test_rerunning_a_reader_recreates_its_input(
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
-@pytest.mark.expensive
 def test_a_reader_that_a_revision_adds_gets_the_file(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     revised = {"workflow": "w", "directory": str(harness.project), "tasks": chain(peek=step(["mapped/B"], "peek"))}
@@ -181,7 +178,6 @@ def test_a_reader_that_a_revision_adds_gets_the_file(harness: Pipelines) -> None
     assert (harness.state, harness.list_files()) == ("succeeded", ["peek", *RESULTS])
 
 
-@pytest.mark.expensive
 def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None:
     harness.failing = {"sort[B]"}
     harness.begin(chain()).complete()
@@ -191,7 +187,6 @@ def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
-@pytest.mark.expensive
 def test_the_next_run_takes_a_kept_file_and_frees_its_space(harness: Pipelines) -> None:
     tasks = chain(align={"env": {"SIZE": str(2 * 1024**2)}})
     harness.failing = {"sort[B]"}
@@ -205,7 +200,6 @@ def test_the_next_run_takes_a_kept_file_and_frees_its_space(harness: Pipelines) 
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
-@pytest.mark.expensive
 def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     harness.failing = {"align[A]"}
@@ -217,7 +211,6 @@ def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
-@pytest.mark.expensive
 def test_a_run_that_is_cancelled_while_it_recreates_a_file_can_be_resumed(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     harness.begin(chain(sort=EDITED)).complete(
@@ -230,7 +223,6 @@ def test_a_run_that_is_cancelled_while_it_recreates_a_file_can_be_resumed(harnes
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
-@pytest.mark.expensive
 def test_cache_hits_run_again_if_the_producer_is_not_deterministic(harness: Pipelines) -> None:
     harness.random = {"align"}
     harness.begin(chain()).complete()

@@ -110,6 +110,7 @@ async def start_gateway() -> AsyncIterator[Gateway]:
             task.cancel()
 
 
+@pytest.mark.expensive
 @virtual_time
 async def test_viewers_share_renders_and_get_only_patches() -> None:
     async with start_gateway() as gateway:

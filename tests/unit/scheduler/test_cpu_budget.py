@@ -129,6 +129,7 @@ EXPENSIVE: dict[str, Callable[[Harness], object]] = {
 }
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("owner", ["me", "other"])
 @pytest.mark.parametrize("name", EXPENSIVE)
 def test_expensive_workflow_delays_other_run_by_less_than_one_second(harness: Harness, name: str, owner: str) -> None:
@@ -347,6 +348,7 @@ def test_long_event_processor_steps_delay_another_owner_only_once(harness: Harne
     assert harness.cpu_s > before_s
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("names", [1, 12])
 def test_child_runs_finishing_together_neither_stall_tick_nor_fail(harness: Harness, names: int) -> None:
     repeat = {"until": "'x' | upper == 'X' or output.run == ''", "max": 2}

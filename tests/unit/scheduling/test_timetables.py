@@ -35,6 +35,7 @@ def times(begins: str, until: str, **fields: Any) -> list[datetime]:
     return [*schedule(begins, until, **fields).timetable.iter_times(MIN_DATETIME)]
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("zone", sample(sorted(list_timezone_names()), 30))
 def test_daily_cron_fires_365_times_per_year(zone: str) -> None:
     for hour, minute in sample([*product(range(24), (0, 1, 30, 59))], 12):
@@ -43,6 +44,7 @@ def test_daily_cron_fires_365_times_per_year(zone: str) -> None:
         assert all(a < b for a, b in pairwise(found))
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 @pytest.mark.parametrize("seed", sample(range(100), 6))
 def test_cron_matches_minute_by_minute_scan_across_clock_changes(zone: str, day: str, seed: int) -> None:

@@ -27,6 +27,7 @@ print(json.dumps([%s, watcher.finish()], default=str))
 """
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     "expression",
     [

@@ -130,6 +130,7 @@ MISUSES = [
 ]
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("source", ["result", "parameter"])
 @pytest.mark.parametrize("statement", MISUSES)
 def test_misuse_is_reported_with_its_line(trace: Trace, statement: str, source: str) -> None:

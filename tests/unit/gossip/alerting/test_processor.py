@@ -34,6 +34,8 @@ from warrener_services.gossip.alerting.processor import AlertProcessor
 from warrener_services.gossip.alerting.routing import load_alert_router
 from warrener_services.gossip.alerting.smtp import NotificationSendResult, SendStatus
 
+pytestmark = pytest.mark.expensive
+
 HOST_FAILED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
 HOST_RECOVERED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 SETTINGS = Settings(mail_to=("ada@example.org",), alert_window=timedelta(minutes=5))
@@ -175,7 +177,6 @@ def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> No
 # ── Clock skew ──
 
 
-@pytest.mark.expensive
 @pytest.mark.parametrize("ahead", [timedelta(days=-400), timedelta(hours=12)], ids=str)
 def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, tmp_path: Path) -> None:
     async def main() -> None:

@@ -225,6 +225,7 @@ def test_task_keeps_its_age_when_priority_changes() -> None:
     )
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("seed", sample(range(100), case_count(6)))
 def test_tasks_of_any_size_all_start_and_leave_strict_reserve_free(seed: int) -> None:
     classes = {"urgent": {"reserve": {"job": 3, "strict": True}}}

@@ -61,6 +61,7 @@ def test_task_acquires_two_limits_that_are_never_free_simultaneously(cluster: Cl
     assert cluster.list_starts(both)
 
 
+@pytest.mark.expensive
 def test_large_task_acquires_slots_and_busy_limit_simultaneously(cluster: ClusterHarness) -> None:
     cluster.apply_policy(starvation_timeout="5s")
     cluster.add_worker("b", 1)

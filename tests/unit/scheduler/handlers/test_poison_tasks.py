@@ -175,6 +175,7 @@ def miss_heartbeats_and_return(harness: SchedulerHarness, worker: FakeWorker, wo
     return dispatch.isolated
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("worker_behavior", ["claims", "claims late", "reports late"])
 def test_call_that_makes_its_worker_unresponsive_is_isolated(
     harness: SchedulerHarness, other_worker: FakeWorker, worker_behavior: str

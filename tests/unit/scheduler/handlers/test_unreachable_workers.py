@@ -187,6 +187,7 @@ def test_job_of_worker_that_died_during_outage_is_requeued_afterwards(
     assert harness.get_task(run).attempt == 2
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("returns", [True, False])
 def test_worker_that_cannot_reach_its_target_is_not_lost_until_it_dies(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], returns: bool

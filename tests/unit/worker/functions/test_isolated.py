@@ -26,6 +26,8 @@ from warrener.worker.functions import process_globals
 from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
+pytestmark = pytest.mark.expensive
+
 APP = """
 import asyncio, os, signal, subprocess, sys, time
 from pathlib import Path

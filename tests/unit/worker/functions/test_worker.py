@@ -144,6 +144,7 @@ def without_the_test(frames: TracebackType | None) -> TracebackType | None:
     return frames
 
 
+@pytest.mark.expensive
 def test_worker_without_broker_exits_and_suggests_warrener_up(tmp_path: Path) -> None:
     (tmp_path / "images.py").write_text('from warrener import Worker\nWorker("images").run()\n')
     environment = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}

@@ -118,6 +118,7 @@ def test_truncated_entry_is_ignored(entry: bytes) -> None:
     assert open_over(memory).interrupted == []
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize("end", ["os._exit(3)", f"os.kill(os.getpid(), {int(signal.SIGKILL)})"])
 def test_entries_survive_abrupt_process_exit(tmp_path: Path, end: str) -> None:
     script = f"""

@@ -396,6 +396,7 @@ def test_planning_time_is_linear_in_workflow_size(make):
     assert not is_superlinear(read, *definitions, min_measurable_s=0.01)
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     ("comparison", "p", "q"),
     [("params.p in params.q", "a" * 200_000, "b" * 400_000), ("params.p == params.q", [1] * 90_000, [1] * 90_000)],
@@ -409,6 +410,7 @@ def test_template_comparison_work_is_limited(comparison, p, q):
         WorkflowDefinition.parse(definition).plan({}, run=RUN)
 
 
+@pytest.mark.expensive
 def test_large_parameter_used_in_many_tasks_is_rejected():
     tasks = {f"t{i}": {"call": {"function": "a.b", "args": {"x": "{{ params.p }}"}}} for i in range(400)}
 
@@ -447,6 +449,7 @@ def test_long_dependency_chain_is_accepted():
     assert plan(tasks).tasks[0].needs == (1,)
 
 
+@pytest.mark.expensive
 @pytest.mark.parametrize(
     "task",
     [

@@ -142,6 +142,7 @@ def test_sample_workflow_covers_every_text_field() -> None:
     assert fields - used - without_text - set_by_warrener == {"description", "external", *SOFTWARE_FIELDS}
 
 
+@pytest.mark.expensive
 def test_template_is_compiled_or_rejected_in_every_field() -> None:
     """The template refers to an unknown parameter, so a definition is accepted only if the template was ignored."""
     WorkflowDefinition.parse(EVERYTHING).plan({}, run=RUN)
