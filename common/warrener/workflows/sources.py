@@ -22,6 +22,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
+from warrener.core.yaml_shorthands import ensure_list
 from warrener.fs.code_package import CodePackage, list_package_files
 from warrener.fs.job_files import has_overlap
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
@@ -324,6 +325,11 @@ class _KnownRun:
         paths += (word.text for word in iter_mentioned_paths({**job.spec, "inputs": ()}) if not word.is_fragment)
         written = {to_wildcards(text) for text in (*job.spec.get("produced", ()), *job.spec.get("outputs", ()))}
         yield from (path for path in paths if "*" in path and path.strip("*/") and path not in written)
+        raw = self._definition.definition
+        for fields in (raw, raw["tasks"].get(job.name, {})):  # The unknown values may be the matches of a sensor.
+            awaited = (one.get("file") for one in ensure_list(fields.get("awaits") or []) if isinstance(one, dict))
+            for text in filter(None, awaited):
+                yield from map(to_stars, self._parser.render(text.removeprefix("file://"), {}))
 
     def find_missing_inputs(self, code_files: Collection[str], *, is_remote: bool) -> Iterator[ValidationProblem]:
         """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""

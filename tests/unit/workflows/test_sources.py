@@ -258,3 +258,12 @@ def test_template_error_that_parameters_cause_is_reported_with_its_line(project:
     (problem,) = find_problems(project, {"t": {"shell": "echo {{ 1 // params.n }}"}}, params={"n": 0})
     assert problem.startswith("w.yaml:6: tasks.t.shell: ")
     assert find_problems(project, {"t": {"shell": "echo {{ run.logical_time | date('%Y') }}"}}) == []
+
+
+@pytest.mark.parametrize("pattern", ["in/*.txt", "{{ params.dir }}/*", "PROJECT/in/*", "file://PROJECT/in/*"])
+def test_matches_of_a_sensor_are_sources_of_the_job_that_reads_them(project: Path, pattern: str) -> None:
+    (project / "in").mkdir()
+    (project / "in/x.txt").touch()
+    awaits = [{"file": pattern.replace("PROJECT", str(project))}]
+    task = {"awaits": awaits, "inputs": "{{ awaited[0].files }}", "shell": "cat {{ inputs }}"}
+    assert list_sources(project, {"a": task}, params={"dir": "in"}) == ["in/x.txt"]
