@@ -69,8 +69,10 @@ def test_blocking_and_async_classes_have_same_methods(blocking_class: type, asyn
 
 def test_help_shows_blocking_signatures_and_docstrings() -> None:
     text = pydoc.render_doc(Client, renderer=pydoc.plaintext)
-    assert "pause(self, run: 'str', *, reason: 'str' = '') -> 'RunCommandResponse'" in text
-    assert "Pause a run. No new tasks start" in text
+    assert "cancel(self, run: str, *, reason: str = ) -> RunView" in text.replace(
+        "'", ""
+    )  # Python 3.15 unquotes types.
+    assert "Request the cancellation of a run." in text
     assert "async " not in text
 
 

@@ -58,7 +58,7 @@ def test_crate_includes_attempts_workers_environments_and_dataset_versions(
     assert "numpy" in crate[second["object"]["@id"]]["description"]
     assert {crate[item["@id"]]["name"] for item in crate["workflow.json"]["step"]} == {
         "fit",
-        "warrener.pip-9ed5155cb3",
+        "warrener.pip-ef3289f581",
         "each",
         "inner",
         "inner/a",

@@ -22,8 +22,8 @@ DescriptionBlock = tuple[tuple[SourceLocation, str], ...]
 
 _NODE_COMMANDS = {"JOB", "FINAL", "SERVICE", "PROVISIONER"}
 _QUOTE_PATTERN = re.compile("[\"']")
-_QUOTED_PATTERN = re.compile(r""" "(?:[^"\\]|\\.)*+" | '[^']*+' | \\. """, re.VERBOSE)
-_TOKEN_PATTERN = re.compile(rf"""( (?: [^\s"'\\]++ | {_QUOTED_PATTERN.pattern} )++ ) \s*""", re.VERBOSE)
+_QUOTED_PATTERN = re.compile(r""" "(?:[^"\\]|\\.)*" | '[^']*' | \\. """, re.VERBOSE)
+_TOKEN_PATTERN = re.compile(rf"""( (?: [^\s"'\\] | {_QUOTED_PATTERN.pattern} )+ ) \s*""", re.VERBOSE)
 _ASSIGNMENT_PATTERN = re.compile(
     r"""([+\w.]+) [ \t]* = [ \t]* (?: "((?:[^"\\]|\\.)*)" | '((?:[^'\\]|\\.)*)' | ([^\s"']+) ) [ \t]*""", re.VERBOSE
 )

@@ -18,7 +18,7 @@ from types import MappingProxyType
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import get_job_queue
 from warrener.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
 from warrener.events.cache_keys import render_cached_spec
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD
@@ -50,6 +50,8 @@ from warrener.workflows.planning.unresolved_spec import (
     resolve_spec,
 )
 from warrener_services.scheduler.tick.tick import Tick
+
+_LOCAL_JOB_QUEUE = get_job_queue(None)
 
 
 def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, Json] = MappingProxyType({})) -> str:
@@ -99,7 +101,7 @@ def has_attempt_spec(tick: Tick, row: TaskRow) -> bool:
 
 def _get_local_capacity(tick: Tick, row: TaskRow) -> Mapping[str, int]:
     """Return the resources of the user's own machine, if a task is a job that runs there."""
-    if row.task_queue != TaskKind.JOB:
+    if row.task_queue != _LOCAL_JOB_QUEUE:
         return {}
     if tick.state.local_capacity is None:
         tick.state.local_capacity = dict(tick.tx.targets.get_default().get("local_capacity", {}))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.ids import is_valid_name
-from warrener_plugins.autoscaler.drivers import processes
+from warrener.core.system import ProcessStatus
 from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 
@@ -42,6 +42,6 @@ def test_start_time_is_read_for_process_with_non_ascii_name(tmp_path: Path) -> N
     executable.symlink_to(str(shutil.which("sleep")))
     with subprocess.Popen([executable, "60"]) as process:
         try:
-            assert processes._read_start_time(process.pid) is not None
+            assert ProcessStatus(process.pid).start_time
         finally:
             process.kill()

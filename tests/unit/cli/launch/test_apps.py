@@ -33,7 +33,7 @@ def test_loads_all_workers_of_module_or_only_named_one() -> None:
     ("named", "message"),
     [
         (["my_nothing"], "no module my_nothing"),
-        (["my_empty"], r'warrener.Worker\("my-empty"\)'),
+        (["my_empty"], r'warrener.Worker\("my_empty"\)'),
         (["my_workers:three"], "no warrener.Worker named 'three'"),
         (["my_broken"], r"ZeroDivisionError: division by zero \(my_broken.py:2\)"),
         (["my_needy"], "needs no_such_module_at_all"),

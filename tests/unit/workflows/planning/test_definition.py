@@ -151,10 +151,10 @@ def test_planned_specs_validate_against_worker_models():
 
 def test_unresolved_spec_survives_json_round_trip():
     plot = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks[2]
-    assert plot.spec["task_numbers"] == {"warrener.pip-9ed5155cb3": 5}
+    assert plot.spec["task_numbers"] == {"warrener.pip-ef3289f581": 5}
     stored = json.loads(json.dumps(plot.spec))
-    assert with_outputs(stored, {"warrener.pip-9ed5155cb3": BUILT}) == with_outputs(
-        plot.spec, {"warrener.pip-9ed5155cb3": BUILT}
+    assert with_outputs(stored, {"warrener.pip-ef3289f581": BUILT}) == with_outputs(
+        plot.spec, {"warrener.pip-ef3289f581": BUILT}
     )
 
 

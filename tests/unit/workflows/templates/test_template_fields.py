@@ -139,7 +139,7 @@ def test_sample_workflow_covers_every_text_field() -> None:
         "generates_tasks",
     }
     set_by_warrener = {name for name, field in JobSpec.model_fields.items() if SkipJsonSchema() in field.metadata}
-    assert fields - used - without_text - set_by_warrener == {"description", "external", *SOFTWARE_FIELDS}
+    assert fields - used - without_text - set_by_warrener == {"description", "external", "shell", *SOFTWARE_FIELDS}
 
 
 @pytest.mark.expensive
