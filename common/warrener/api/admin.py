@@ -35,6 +35,7 @@ class SuspensionView(ResponseModel):
     at: UtcDatetime
     begins_at: UtcDatetime | None = None
     ends_at: UtcDatetime | None = None
+    warning: LongString = Field(default="", description="Set in the response to a pause if the name may be mistyped.")
 
 
 class WorkerTaskView(ResponseModel):
@@ -243,6 +244,7 @@ class LimitView(ResponseModel):
     by: LongString = ""
     reason: LongString = ""
     at: UtcDatetime | None = None
+    pause: SuspensionView | None = Field(default=None, description="The limit's active or scheduled pause.")
 
 
 class LimitTaskView(ResponseModel):

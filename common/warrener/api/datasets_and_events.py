@@ -300,6 +300,7 @@ class CircuitBreakerView(ResponseModel):
     faults: Int64
     opened_at: UtcDatetime | None = None
     next_try_at: UtcDatetime | None = None
+    warning: MessageText = Field(default="", description="Set in the response to a pause if the name may be mistyped.")
 
 
 def _validate_state(name: str) -> str:

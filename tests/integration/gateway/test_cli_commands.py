@@ -212,11 +212,24 @@ async def test_target_can_be_paused_and_resumed(run_cli: CliInvoker, tmp_path: P
     assert "is paused" not in (await run_cli("admin", "get", "targets")).stdout
 
 
+@pytest.mark.parametrize("known", ["workflow/nightly", "project/default", "owner/adele", "circuit/target:local"])
+async def test_pause_of_a_mistyped_name_suggests_the_known_one(
+    run_cli: CliInvoker, client: AsyncClient, known: str
+) -> None:
+    await client.deploy({"workflow": "nightly", "tasks": {"a": {"shell": "true"}}})
+    await client.create_user("adele")
+    assert f"did you mean '{re.split('[/:]', known)[-1]}'" in (await run_cli("pause", f"{known}x")).stderr
+    assert (await run_cli("pause", known)).stderr == ""
+
+
 async def test_limit_can_be_set_shown_and_removed(run_cli: CliInvoker) -> None:
     assert parse_json_output(await run_cli("admin", "set", "limit/tape", "3", "--json"))["changes"]
     assert "tape 3 0 0" in " ".join((await run_cli("admin", "get", "limits")).stdout.split())
     assert "tape: 0 of 3 in use, 0 waiting" in (await run_cli("admin", "get", "limit/tape")).stdout
     assert parse_json_output(await run_cli("admin", "get", "limit/tape", "--json"))["held_by"] == []
+    await run_cli("pause", "limit/tape", "--reason", "backup")
+    for shown in ("limits", "limit/tape"):
+        assert re.search(r"tape is paused .*backup", (await run_cli("admin", "get", shown)).stdout)
     assert "limit/tape deleted" in (await run_cli("admin", "delete", "limit/tape")).stdout
     assert "There are no limits" in (await run_cli("admin", "get", "limits")).stdout
 

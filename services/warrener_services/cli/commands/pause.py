@@ -95,6 +95,8 @@ def pause(
     effect = "Nothing is running there." if wait else reference.kind.pause_effect
     message = f"{name} is paused{period}. {effect}\nTo resume it: warrener resume {name}{option}"
     _print_outcome(reference, done, message, as_json=as_json)
+    if warning := getattr(done, "warning", ""):
+        print_stderr(f"warning: {warning}")
 
 
 @command(_RESUME_EPILOG)

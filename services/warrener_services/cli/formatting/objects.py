@@ -59,6 +59,12 @@ def format_drain_period(drain: SuspensionView) -> str:
     return "".join(f" {label} {at.astimezone():%Y-%m-%d %H:%M %Z}" for label, at in times if at is not None)
 
 
+def _print_pauses(pauses: Sequence[SuspensionView | None]) -> None:
+    for item in filter(None, pauses):
+        reason = f": {item.reason}" if item.reason else ""
+        print_line(f"{item.scope} {item.name} is paused{format_drain_period(item)} by {item.by}{reason}")
+
+
 def _print_suspensions(found: Sequence[SuspensionView]) -> None:
     rows = [
         (
@@ -106,10 +112,12 @@ def _print_limits(found: Sequence[LimitView]) -> None:
     numbers = ("MAX", "RATE", "IN USE", "WAITING")
     empty = "There are no limits. To create one: warrener admin set limit/licence 5"
     print_list(found, ("NAME", *numbers, "BY", "REASON"), rows, right=numbers, empty=empty, as_json=False)
+    _print_pauses([item.pause for item in found])
 
 
 def _print_limit(found: LimitDetailView) -> None:
     print_line(f"{found.name}: {found.used} of {_format_maximum(found.maximum)} in use, {found.waiting} waiting")
+    _print_pauses([found.pause])
     _print_tasks("USED BY", found.held_by)
     _print_tasks("NEXT", found.next)
 
@@ -253,11 +261,7 @@ def _print_policy(found: SchedulingPolicyView) -> None:
             f"The strict reservation on {task_queue} is not met yet: "
             "tasks of other classes occupy some of its slots until they finish."
         )
-    for item in found.paused:
-        print_line(
-            f"{item.scope} {item.name} is paused{format_drain_period(item)} by {item.by}"
-            + (f": {item.reason}" if item.reason else "")
-        )
+    _print_pauses(found.paused)
     print_stderr(
         f"version {found.version}, by {found.by} {format_age(found.at)}"
         if found.version

@@ -16,6 +16,7 @@ from warrener_services.gateway.kinds.base import (
     handles,
     wait_for_schedulers,
 )
+from warrener_services.gateway.kinds.suspensions import describe_advance_pause, list_valid_names
 
 
 @handles("list", "circuit")
@@ -36,13 +37,13 @@ async def get_circuit(request: KindRequest) -> CircuitBreakerView:
 @handles("pause", "circuit")
 async def open_circuit(request: KindRequest, fields: PauseRequest) -> CircuitBreakerView:
     """Open a circuit breaker. It is not probed for recovery, but stays open until it is resumed."""
-    _validate_name(request.name)
+    warning = await _describe_unknown_name(request)
     reason = f"{fields.by}: {fields.reason or 'opened manually'}"
     row = await request.gateway.write_journal(
         lambda journal: target_circuits.open_circuit(journal, request.name, reason)
     )
     await wait_for_schedulers()
-    return CircuitBreakerView.from_row(row)
+    return CircuitBreakerView.from_row(row, warning=warning)
 
 
 @handles("resume", "circuit")
@@ -55,6 +56,16 @@ async def close_circuit(request: KindRequest, fields: PauseRequest) -> CircuitBr
         )
     await request.gateway.write_journal(lambda journal: target_circuits.close_circuit(journal, request.name, fields.by))
     return await get_circuit(request)
+
+
+async def _describe_unknown_name(request: KindRequest) -> str:
+    """Return a warning if a circuit's name may be a typo. Hosts and external systems are known only by their faults."""
+    if (await get_circuit(request)).faults:
+        return ""
+    kind, _, name = request.name.partition("@")[0].partition(":")
+    if kind == "target":
+        return describe_advance_pause(kind, name, await list_valid_names(request.gateway, "target", name))
+    return f"nothing is recorded about {format_name(name)!r} yet; check that your tasks use exactly this name"
 
 
 def _validate_name(name: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import datetime
 from functools import partial
 
 from warrener.api.admin import (
@@ -52,13 +53,13 @@ _QUOTA_MESSAGE = "this limit is a quota; change it under `policy:` with `warrene
 @handles("list", "limit")
 async def list_limits(request: KindRequest) -> list[LimitView]:
     """List every limit that has been set, or that an unfinished task uses."""
-    return await request.gateway.read(lambda tx: filter_limits(tx, list_limit_views(tx)))
+    return await request.gateway.read(lambda tx: _list_visible_limits(tx, request.gateway.clock.now()))
 
 
 @handles("get", "limit")
 async def get_limit(request: KindRequest) -> LimitDetailView:
     """Return a limit with the tasks that hold it, and the next tasks that are waiting for it."""
-    return await request.gateway.read(lambda tx: build_limit_detail(tx, _get_limit_view(tx, request.name)))
+    return await request.gateway.read(lambda tx: build_limit_detail(tx, _get_limit_view(tx, request)))
 
 
 @handles("apply", "limit")
@@ -93,7 +94,7 @@ async def delete_limit(request: KindRequest) -> ObjectChange:
     """Delete a limit. Tasks that use it wait until the limit is set again."""
     if request.name.startswith(QUOTA_PREFIX):
         raise InvalidRequestError(_QUOTA_MESSAGE)
-    view = await request.gateway.read(lambda tx: _get_limit_view(tx, request.name))
+    view = await request.gateway.read(lambda tx: _get_limit_view(tx, request))
     await request.gateway.write(lambda tx: tx.limits.remove(request.name))
     warnings = [f"Tasks that wait until it is created again: {view.waiting:,}."] if view.waiting else []
     return request.describe_deletion(*warnings)
@@ -122,8 +123,15 @@ def _describe_limit(row: LimitRow) -> dict[str, Json]:
     }
 
 
-def _get_limit_view(tx: Transaction, name: str) -> LimitView:
-    views = {view.name: view for view in filter_limits(tx, list_limit_views(tx))}
+def _list_visible_limits(tx: Transaction, now: datetime) -> list[LimitView]:
+    rows = [row for row in tx.suspensions.load(now).list_all() if row.scope == "limit"]
+    pauses = {view.name: view for view in build_views(rows, SuspensionView.from_row)}
+    views = filter_limits(tx, list_limit_views(tx))
+    return [view.model_copy(update={"pause": pauses.get(view.name)}) for view in views]
+
+
+def _get_limit_view(tx: Transaction, request: KindRequest) -> LimitView:
+    name, views = request.name, {view.name: view for view in _list_visible_limits(tx, request.gateway.clock.now())}
     if name not in views:
         raise NotFoundError(
             f"there is no limit {format_name(name)!r}; `warrener admin get limits` lists them"

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import cast, get_args
 
 from warrener.api.admin import PauseRequest, SuspensionRequest, SuspensionView
+from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import is_valid_name
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import format_name, suggest_name
+from warrener.db.base import Transaction
 from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, SuspensionScope, list_worker_suspension_keys
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
 from warrener_services.gateway.context import GatewayContext
@@ -41,7 +43,7 @@ async def suspend(request: KindRequest, fields: SuspensionRequest) -> Suspension
     persists across restarts. The schedulers notify the workers within about a second.
     """
     gateway, scope, name = request.gateway, cast("SuspensionScope", request.kind), request.name
-    known = await _list_valid_names(gateway, scope, name)
+    known = await list_valid_names(gateway, scope, name)
     if name not in known:
         list_command = _LIST_COMMANDS.get(scope, "workers")
         hint = suggest_name(name, known) or f"; see `warrener {list_command}`"
@@ -49,10 +51,11 @@ async def suspend(request: KindRequest, fields: SuspensionRequest) -> Suspension
     row = SuspensionRow(scope, name, fields.by, fields.reason, gateway.clock.now(), fields.begins_at, fields.ends_at)
     if fields.ends_at is not None and fields.ends_at <= max(row.at, fields.begins_at or row.at):
         raise InvalidWorkflowError(["the end time must be in the future and after the start time"])
+    warning = await gateway.read(lambda tx: _describe_unknown_name(tx, scope, name))
     await gateway.write(lambda tx: tx.suspensions.set(row))
     if scope not in WORKER_SCOPES:
         await wait_for_schedulers()
-    return SuspensionView.from_row(row)
+    return SuspensionView.from_row(row, warning=warning)
 
 
 @handles("resume", *get_args(SuspensionScope))
@@ -70,7 +73,7 @@ async def end_suspension(request: KindRequest, _fields: PauseRequest) -> Suspens
     return SuspensionView.from_row(row)
 
 
-async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, name: str) -> list[str]:
+async def list_valid_names(gateway: GatewayContext, scope: SuspensionScope, name: str) -> list[str]:
     """Return the names that can be drained or paused in a scope, such as all known hosts for the scope `host`.
 
     For workflows, owners and projects, `name` itself is returned, because they do not have to exist yet.
@@ -96,3 +99,31 @@ async def _list_valid_names(gateway: GatewayContext, scope: SuspensionScope, nam
         raise NotFoundError(f"{format_name(name)!r} is not a valid {scope} name: use only a-z, 0-9, _ and -")
     kinds = [kind.value for kind in TaskKind if kind not in WORKERLESS_KINDS]
     return {"class": [*files.scheduling.classes], "kind": kinds}.get(scope, [name])
+
+
+def _describe_unknown_name(tx: Transaction, scope: SuspensionScope, name: str) -> str:
+    """Return a warning if a workflow, an owner or a project is paused before it exists, which may be a typo."""
+    match scope:
+        case "workflow" if not tx.monitoring.list_recent_runs(name, 1):
+            known = [*tx.monitoring.list_workflow_names(MAX_PAGE_SIZE)]
+            for project in tx.projects.list_all():
+                known += [
+                    row.deployed.workflow for row in tx.schedules.list_by_project(project.name, "", MAX_PAGE_SIZE)
+                ]
+        case "owner" if not tx.users.get(name) and not tx.runs.get_latest_top_level(owner=name):
+            known = [
+                *tx.runs.count_unfinished_by_owner(),
+                *(user.name for user in tx.users.list_page("", MAX_PAGE_SIZE)),
+            ]
+        case "project" if not tx.runs.get_latest_top_level(project=name):
+            known = [project.name for project in tx.projects.list_all()]
+        case _:
+            return ""
+    return describe_advance_pause(scope, name, known)
+
+
+def describe_advance_pause(kind: str, name: str, known: list[str]) -> str:
+    """Return the warning for the pause of a name, or an empty string if the name is among the known ones."""
+    if name in known:
+        return ""
+    return f"no {kind} {format_name(name)!r} is known yet, so the pause affects nothing now{suggest_name(name, known)}"
