@@ -436,6 +436,16 @@ async def test_cancellation_names_its_user_and_stops_waiting_at_a_revocation(gat
         await asyncio.wait_for(waiting, 40)
 
 
+async def test_leaving_a_project_applies_to_the_next_request(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def advance_clock() -> None:
+        gateway.now += users.CACHE_LIFETIME
+
+    monkeypatch.setattr("warrener_services.gateway.routes.users._wait_for_cached_callers", advance_clock)
+    bob = await create_user(gateway.store, "bob", {"default": "submitter"})
+    await gateway.call(bob, "DELETE /me/projects/default")
+    assert (await gateway.call(bob, "GET /me"))["roles"] == {}
+
+
 @pytest.mark.parametrize("seed", range(3))
 async def test_only_the_user_or_an_administrator_changes_the_default_project(
     gateway: Gateway, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -93,7 +93,9 @@ def leave_project(project: _ProjectArgument, *, as_json: JsonOption = False) -> 
     with open_client() as client:
         view = client.leave_project(project)
     hint = "" if view.default_project or view.is_admin else f" {_CHOOSE_HINT}"
-    print_result(view, f"You have left {project}.{hint}", as_json=as_json)
+    print_result(
+        view, f"You have left {project}. Any deployments of yours there start no new runs.{hint}", as_json=as_json
+    )
 
 
 _TOKENS_EPILOG = """

@@ -70,6 +70,7 @@ async def leave_project(name: ProjectText, caller: CallerDep, gateway: GatewayDe
     """End the caller's membership of a project, which also stops being their default project.
 
     Their runs continue, but their deployments start no new ones. A role that comes from a group cannot be given up.
+    The response is sent once all gateways know of the change.
     """
     _check_own_account(caller)
     add_audit_project(name)
@@ -88,7 +89,9 @@ async def leave_project(name: ProjectText, caller: CallerDep, gateway: GatewayDe
             tx.users.update(user.name, default_project=None)
         return UserView.from_row(_get_user(tx, user.name))
 
-    return await gateway.write(write)
+    view = await gateway.write(write)
+    await _wait_for_cached_callers()
+    return view
 
 
 def _check_own_account(caller: ApiCaller) -> None:
