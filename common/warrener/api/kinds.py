@@ -259,6 +259,22 @@ _KINDS = (
 KINDS: Mapping[str, ObjectKind] = {kind.name: kind for kind in _KINDS}
 """All kinds by name. A file's sections are applied in this order, so a kind follows those that it refers to."""
 
+_LIST_COMMANDS = {
+    "run": "warrener runs",
+    "schedule": "warrener workflows list",
+    "schedule-label": "warrener workflows list",
+    "workflow": "warrener workflows list",
+    "backfill": "warrener workflows show WORKFLOW",
+    "worker": "warrener workers",
+    "host": "warrener workers",
+    "site": "warrener workers",
+    "kind": "warrener workers",
+    "class": "warrener admin get policy",
+    "owner": "warrener admin users",
+    "project": "warrener admin projects",
+}
+"""The commands that show the kinds without the verb `get`."""
+
 
 def list_kinds(*verbs: Verb) -> list[ObjectKind]:
     """Return the kinds that support at least one of the verbs."""
@@ -305,6 +321,8 @@ def parse_reference(verb: Verb, text: str) -> ObjectReference:
     if kind is None:
         raise InvalidRequestError(f"there is no kind {format_name(word)!r}; {hint}{suggest_name(word, valid)}")
     if kind.name not in valid:
+        if verb == "get" and kind.name in _LIST_COMMANDS:
+            hint = f"to see the {kind.plural}, run `{_LIST_COMMANDS[kind.name]}`"
         verbs = dict.fromkeys("get" if other == "list" else other for other in kind.operations)
         raise InvalidRequestError(f"the kind {kind.name} supports only {', '.join(verbs)}; {hint}")
     if verb == "get" and not slash and not kind.is_singleton:

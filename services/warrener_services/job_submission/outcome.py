@@ -159,6 +159,8 @@ def _describe_oom(resources: JobResources, *, has_auto_memory: bool) -> str:
 def _describe_exit(code: int) -> str:
     if code == 128 + signal.SIGPIPE:  # The writer dies silently, so the log does not explain this failure.
         return f"the command ended with exit code {code} (SIGPIPE); if `head` closes a pipe early, append `|| true`"
+    with suppress(ValueError):  # A shell reports a program that signal N has killed as 128 + N.
+        return f"the command ended with exit code {code} ({signal.Signals(code - 128).name})"
     if code > 0:
         return f"the command ended with exit code {code}"
     try:

@@ -77,7 +77,14 @@ def compile_command_template(job: Mapping[str, Json], location: JsonPath, text: 
 
 
 def _check_name(job: Mapping[str, Json], variable: str, name: str) -> None:
-    known = ["cpus"] if variable == "resources" else job.get(FILE_LAYOUT_FIELD, {}).get(variable)
+    if variable == "resources":
+        if name != "cpus":
+            raise TemplateError(
+                f"a command can read only resources.cpus, not resources.{format_name(name)}; "
+                "write the value itself, or use a parameter in both places"
+            )
+        return
+    known = job.get(FILE_LAYOUT_FIELD, {}).get(variable)
     if not known:
         raise TemplateError(
             f"{variable} has no '{format_name(name)}'; to name the files, write {variable}: "

@@ -41,8 +41,8 @@ _IN_RANGE = "is in a brace range, which the shell would not expand; write $(seq 
 _AFTER_BACKSLASH = "follows a backslash, which would undo its quoting; remove the backslash"
 _AFTER_DOLLAR = "follows a $, which would change its quoting; remove the $, or write \\$ for a dollar sign"
 _AS_COMMAND = (
-    "is the name of a command, so the value would run as code; write the program literally or with its directory, "
-    "as in bin/{{ … }}, or use argv instead of shell"
+    "is the name of a command, so the value would run as code; name the interpreter, as in bash {{ … }}, "
+    "write the program literally or with its directory, as in bin/{{ … }}, or use argv instead of shell"
 )
 _AS_DESCRIPTOR = "follows >& or <&, where the shell evaluates it again; write > {{ … }} 2>&1"
 _AS_VARIABLE = "could be taken as the name of a variable, whose subscript the shell evaluates; write the name literally"
