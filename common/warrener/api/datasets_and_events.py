@@ -168,6 +168,11 @@ class IngestEventBatchRequest(RequestModel):
     """A batch of events, which are committed in one transaction."""
 
     events: list[IngestEventRequest] = Field(min_length=1, max_length=MAX_PAGE_SIZE)
+    run: RunIdText | None = Field(
+        default=None,
+        description="The run whose job sends the request, to stop cycles of triggers. "
+        "A run that the project does not have is ignored.",
+    )
 
 
 class StoredEventsResponse(ResponseModel):

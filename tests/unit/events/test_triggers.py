@@ -292,3 +292,18 @@ def test_job_that_announces_its_own_trigger_stops_with_an_alert(
     events_harness.advance_and_settle()
     assert len(events_harness.list_runs_of("w")) == 1
     assert "trigger each other in a loop" in str(events_harness.client.list_alerts())
+
+
+@pytest.mark.parametrize("action", [{"run": "w"}, {"announce": "d/{{ event }}"}])
+def test_cycle_through_a_source_stops_with_an_alert(
+    events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch, action: dict[str, str]
+) -> None:
+    events_harness.deploy_workflow("w", {"a": call()}, on={"datasets": "d"})
+    events_harness.client.apply({"sources": {"s": {"map": action}}})
+    for event in ("1", "2"):
+        events_harness.client.ingest("s", [event])
+        events_harness.advance_and_settle(seconds=1)
+        events_harness.finish_attempts()
+        monkeypatch.setenv("WARRENER_RUN", events_harness.list_runs_of("w")[0].id)
+    assert len(events_harness.list_runs_of("w")) == 1
+    assert "trigger each other in a loop" in str(events_harness.client.list_alerts())

@@ -124,8 +124,9 @@ class DatasetAndEventApi(ClientApiBase):
             OverloadedError: If the source cannot accept more events at the moment.
         """
         events = [{"body": body, "id": token_hex(10)} for body in bodies]  # IDs make retries safe.
+        request = {"events": events, "run": os.environ.get("WARRENER_RUN") or None}
         return await self._post(
-            StoredEventsResponse, build_path("sources", source, "batches"), {"events": events}, project=project
+            StoredEventsResponse, build_path("sources", source, "batches"), request, project=project
         )
 
     async def complete(self, token: str, output: Json = None, *, error: str | None = None) -> TaskCallbackResponse:

@@ -25,6 +25,8 @@ from warrener.core.errors import (
     OverloadedError,
     UnavailableError,
 )
+from warrener.core.ids import RunId
+from warrener.core.json_utils import Json
 from warrener.events.journal import EventJournal
 from warrener.events.topics import compute_short_digest, format_topic, get_display_name
 from warrener.runtime.messaging import consume_forever
@@ -53,6 +55,8 @@ class IncomingEvent(NamedTuple):
     body: bytes
     id: str | None
     headers: Mapping[str, str]
+    root: RunId | None = None
+    """The top-level run whose job has sent the event, if any."""
 
 
 async def store_events(
@@ -105,14 +109,17 @@ def _append_events(
     )
     for key, item in zip(keys, events, strict=True):
         if not key or key not in existing:
-            existing[key] = journal.append(name, key, _serialize_event(item.body, _filter_headers(item.headers)))
+            existing[key] = journal.append(name, key, _serialize_event(item))
         offsets.append(existing[key])
     return StoredEventsResponse(offsets=offsets, new=journal.offset - first)
 
 
-def _serialize_event(raw: bytes, headers: Mapping[str, str]) -> str:
+def _serialize_event(event: IncomingEvent) -> str:
     """Serialize an event for the journal, preserving its bytes. An event too large for any source is truncated."""
-    body = {"raw": raw[:MAX_EVENT_BYTES].decode(errors="surrogateescape"), "headers": dict(headers)}
+    raw, headers = event.body, _filter_headers(event.headers)
+    body: dict[str, Json] = {"raw": raw[:MAX_EVENT_BYTES].decode(errors="surrogateescape"), "headers": headers}
+    if event.root:
+        body["root"] = event.root
     return json.dumps({**body, "size_bytes": len(raw)} if len(raw) > MAX_EVENT_BYTES else body)
 
 

@@ -619,3 +619,11 @@ def list_run_results(tx: Transaction, runs: Sequence[RunId], *, with_outputs: bo
 def _build_unsuccessful_result(tx: Transaction, run: RunId, state: str) -> RunResult:
     tasks = tx.tasks.list_for_display(run, 1)  # There are none if the run ended before it was planned.
     return RunResult.from_row(tasks[0], state=state) if tasks else RunResult(run=run, state=state)
+
+
+def find_root_run(tx: Transaction, project: str, run_id: RunId | None) -> RunId | None:
+    """Return the top-level run of a run, or `None` if the project has no such run."""
+    root = None
+    while run_id and (run := tx.runs.load({run_id}).get(run_id)) and run.project == project:
+        root, run_id = run.id, run.parent
+    return root

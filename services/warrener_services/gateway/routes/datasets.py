@@ -20,7 +20,6 @@ from warrener.api.datasets_and_events import (
 )
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import Count, SanitizeForStorage, SequenceNumber
-from warrener.core.ids import RunId
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.events import datasets as versions
@@ -36,6 +35,7 @@ from warrener_services.gateway.queries.datasets import (
     list_dataset_views,
     list_waiting_tasks,
 )
+from warrener_services.gateway.queries.runs import find_root_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
 router = create_router(tags=["datasets"])
@@ -48,19 +48,11 @@ async def announce(
     """Record new versions of data sets. The response is sent once they are committed."""
 
     def write(journal: EventJournal) -> list[DatasetVersionRow]:
-        root = _find_root(journal.tx, project, request.run)
+        root = find_root_run(journal.tx, project, request.run)
         items = [versions.DatasetAnnouncement(by=request.by, root=root, **dict(item)) for item in request.announcements]
         return versions.announce(journal, project, items)
 
     return [build_version_view(row) for row in await gateway.write_journal(write)]
-
-
-def _find_root(tx: Transaction, project: str, run_id: RunId | None) -> RunId | None:
-    """Return the top-level run of a run, or `None` if the project has no such run."""
-    root = None
-    while run_id and (run := tx.runs.load({run_id}).get(run_id)) and run.project == project:
-        root, run_id = run.id, run.parent
-    return root
 
 
 @router.post("/retractions", summary="Retract a data set version")

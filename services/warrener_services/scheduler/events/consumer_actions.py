@@ -57,6 +57,7 @@ class ParsedEventJournalEntry(NamedTuple):
         outcome: The final outcome if the entry is not processed further, and otherwise None.
         detail: An explanation of the outcome.
         cost: The cost of evaluating the entry's expressions.
+        root: The top-level run whose job has sent the event, if any. An announcement has it in its version instead.
     """
 
     entry: EventJournalEntryRow
@@ -67,6 +68,7 @@ class ParsedEventJournalEntry(NamedTuple):
     outcome: EventDeliveryOutcome | None = None
     detail: str = ""
     cost: int = 0
+    root: RunId | None = None
 
     @property
     def version(self) -> int | None:
@@ -78,11 +80,8 @@ def parse_entry(
     rule: Mapping[str, Json], entry: EventJournalEntryRow, eval_budget: TemplateCostBudget
 ) -> ParsedEventJournalEntry | None:
     """Parse an entry according to a consumer's rule. Return None if the entry is irrelevant to the trigger."""
-    body, budget, found = (
-        json.loads(entry.body),
-        TemplateOutputBudget(eval_budget=eval_budget),
-        ParsedEventJournalEntry(entry, {}),
-    )
+    body, budget = json.loads(entry.body), TemplateOutputBudget(eval_budget=eval_budget)
+    found = ParsedEventJournalEntry(entry, {}, root=body.get("root"))
     if "datasets" in rule:
         value = body["value"]
         path = "/".join([value["dataset"], *value["segments"]])
@@ -219,15 +218,17 @@ class EventConsumerActions:
             budget = TemplateOutputBudget(eval_budget=eval_budget)
             if "run" in fields:
                 return self._start_run(entries, self._build_run_request(context, budget, entries[-1].entry.offset))
+            # A batch with an event from outside starts a new chain of triggers.
+            root = entries[-1].root if all(entry.root for entry in entries) else None
             if "announce" in fields:
                 actor = f"source {get_display_name(self._consumer.name)}"
                 self._announce(
                     DatasetAnnouncement(
-                        by=actor, **render_announcement(fields["announce"], context, budget, "map.announce")
+                        by=actor, root=root, **render_announcement(fields["announce"], context, budget, "map.announce")
                     )
                 )
             elif "external" in fields:
-                self._handle_notifications(fields["external"], context["events"])
+                self._handle_notifications(fields["external"], context["events"], root)
             else:
                 with wrap_template_errors("map.key"):
                     key = (
@@ -255,7 +256,7 @@ class EventConsumerActions:
         self._announced.append(announcement)
         self._journal.cost += _COPY_CHARACTER_COST * len(dump_json(announcement)) * self._subscription_count
 
-    def _handle_notifications(self, system: str, events: Sequence[Json]) -> None:
+    def _handle_notifications(self, system: str, events: Sequence[Json], root: RunId | None) -> None:
         """Record the finished jobs and new data that an external system's adapter finds in these events."""
         journal, jobs_topic = self._journal, format_topic("jobs", self._consumer.project, system)
         with wrap_plugin_errors(f"the notifications of {system}"), journal.open_budget() as eval_budget:
@@ -274,7 +275,9 @@ class EventConsumerActions:
                 journal.changed_keys.add((jobs_topic, notification.id))
             else:
                 actor = f"source {get_display_name(self._consumer.name)}"
-                self._announce(DatasetAnnouncement(notification.dataset, actor, notification.digest, notification.uri))
+                self._announce(
+                    DatasetAnnouncement(notification.dataset, actor, notification.digest, notification.uri, root=root)
+                )
 
     def _build_run_request(
         self, context: Mapping[str, Json], budget: TemplateOutputBudget, offset: int
@@ -341,6 +344,7 @@ class EventConsumerActions:
         """
         workflow, offsets = self._action["run"], {entry.version for entry in entries} - {None}
         roots = [version.root for version in self._journal.rows.versions.list_where_in("offset", offsets)]
+        roots += [entry.root for entry in entries if entry.version is None]
         causes = {run.id: run.trigger_chain for run in self._journal.tx.runs.load({*filter(None, roots)}).values()}
         chains = [((root and causes.get(root)) or "").split() for root in roots] or [[]]
         if not (acyclic := [chain for chain in chains if workflow not in chain]):
