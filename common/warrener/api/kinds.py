@@ -262,7 +262,6 @@ KINDS: Mapping[str, ObjectKind] = {kind.name: kind for kind in _KINDS}
 _LIST_COMMANDS = {
     "run": "warrener runs",
     "schedule": "warrener workflows list",
-    "schedule-label": "warrener workflows list",
     "workflow": "warrener workflows list",
     "backfill": "warrener workflows show WORKFLOW",
     "worker": "warrener workers",
