@@ -128,7 +128,8 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
     tasks: dict[str, Any] = {
         name: {"shell": script, "env": {"VALUE": "{{ params.db }}"}} for name, script in scripts.items()
     }
-    tasks["fails"]["needs"] = ["prints", "reports"]
+    tasks["fails"]["needs"] = ["prints", {"task": "reports", "on": "failed"}]
+    tasks["reports"]["allow_failure"] = True  # Its result is rejected.
     params = {"db": {"type": "secret", "default": "secret://db"}}
     workflow = {"workflow": "leaks", "params": params, "notify": "secret://chat", "tasks": tasks}
     server.web.pages["/events"] = FakeResponse()
