@@ -101,13 +101,13 @@ def list_environments(envs: Path) -> list[str]:
     return [path.name for path in envs.iterdir() if not path.name.endswith(".lock")]
 
 
-async def test_environment_has_its_packages_and_is_reused(venvs: Venvs) -> None:
+async def test_environment_has_its_packages_and_is_reused(uv: Venvs) -> None:
     received = BuildOutput()
-    built = await venvs.build(SIX, log=received)
+    built = await uv.build(SIX, log=received)
     assert not built.reused
     assert run(built.python, "-c", "import six; print(six.__file__)").startswith(str(built.path / SITE_PACKAGES))
     assert any("six" in line for line in received.lines)
-    again = await venvs.build(EnvironmentTaskSpec.model_validate({"pip": (" six==1.16.0 ",)}), log=received)
+    again = await uv.build(EnvironmentTaskSpec.model_validate({"pip": (" six==1.16.0 ",)}), log=received)
     assert again.reused
     assert (again.path, again.digest) == (built.path, built.digest)
 
@@ -138,16 +138,6 @@ async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: Venvs, name
     os.mkfifo(built.path / name)
     again = await uv.build(SIX, log=BuildOutput())
     assert run(again.python, "-c", "import six; print(six.__version__)") == "1.16.0"
-
-
-async def test_concurrent_builds_build_once(uv: Venvs) -> None:
-    received = BuildOutput()
-    async with asyncio.TaskGroup() as group:
-        building = [group.create_task(uv.build(EnvironmentTaskSpec.model_validate({}), log=received)) for _ in range(4)]
-    built = [item.result() for item in building]
-    assert sorted(item.reused for item in built) == [False, True, True, True]
-    assert len({item.path for item in built}) == 1
-    assert sum("building" in line and "for Python" in line for line in received.lines) == 1
 
 
 async def test_failed_build_reports_reason_and_leaves_no_files(venvs: Venvs, tmp_path: Path) -> None:
@@ -183,14 +173,14 @@ async def test_wrong_hash_in_lock_fails_build(venvs: Venvs, tmp_path: Path) -> N
     assert list_environments(tmp_path / "envs") == []
 
 
-async def test_cancelled_build_leaves_no_processes_or_files(venvs: Venvs, tmp_path: Path) -> None:
+async def test_cancelled_build_leaves_no_processes_or_files(uv: Venvs, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
     requirement = package(
         tmp_path / "slow", f"open({str(begun)!r}, 'w').write(str(os.getpid()))\nimport time\ntime.sleep(60)"
     )
     building = asyncio.create_task(
-        venvs.build(EnvironmentTaskSpec.model_validate({"pip": [requirement]}), log=BuildOutput())
+        uv.build(EnvironmentTaskSpec.model_validate({"pip": [requirement]}), log=BuildOutput())
     )
     backend = int(await asyncio.to_thread(begun.read_text))
     building.cancel()

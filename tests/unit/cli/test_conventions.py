@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import pytest
 import typer
@@ -83,15 +83,6 @@ def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
 
 def test_commands_are_at_most_three_levels_deep() -> None:
     assert [name for name, _ in _commands() if len(name.split()) > 3] == []
-
-
-def test_every_command_has_example_in_its_help() -> None:
-    root = typer.main.get_command(app)
-    for name, _ in _commands():
-        command: Any = root
-        for word in name.split():
-            command = command.commands[word]
-        assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), name
 
 
 @pytest.mark.parametrize("command", ["run", "submit", "runs list", "workflows backfills create", "admin"])

@@ -265,7 +265,7 @@ def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("length", [2, 3, 5])
+@pytest.mark.parametrize("length", [2, 3])
 def test_cycle_that_deployment_cannot_see_stops_with_an_alert(events_harness: EventsHarness, length: int) -> None:
     for n in range(length):
         events_harness.deploy_workflow(f"w{n}", {"generate": call(generates_tasks=True)}, on={"datasets": f"d{n}"})

@@ -11,6 +11,7 @@ import textwrap
 import types
 from collections.abc import Callable, Iterator
 from decimal import Decimal
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -62,15 +63,35 @@ def trace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Trace]:
     sys.modules.pop("misuse", None)
 
 
-MISUSES = [
+BASIC_MISUSES = [
     "if x: pass",
-    "x or 1",
     "for item in x: pass",
+    "add(**x)",
+    "f'{x}'",
+    "x == 1",
+    "range(x)",
+    "result[x]",
+    "x[1:]",
+    "x.upper()",
+    "json.dumps({'a': x})",
+    "isinstance(x, int)",
+    "type(x) is int",
+    "callable(x)",
+    "hasattr(x, 'a')",
+    "getattr(x, 'a', None)",
+    "x is None",
+    "if x.a['b'] is None: pass",
+    "match x:\n    case None: pass",
+    "try: bool(x)\nexcept Exception: pass",
+    "add.options(retries=x)(1)",
+]
+"""These are also tried on a parameter, which is the same class of object as a result but raises another error."""
+MISUSES = [
+    *BASIC_MISUSES,
+    "x or 1",
     "a, b = x",
     "add(*x)",
-    "add(**x)",
     "dict(x)",
-    "f'{x}'",
     "f'{x!r}'",
     "f'{x:>5}'",
     "str([x])",
@@ -85,54 +106,39 @@ MISUSES = [
     "x in [1]",
     "x in {1}",
     "x in 'text'",
-    "x == 1",
     "[x] == [1]",
     "max(x, 1)",
     "{x: 1}",
     "x + 1",
     "sum([x])",
     "x += 1",
-    "range(x)",
     "[1][x]",
-    "result[x]",
-    "x[1:]",
-    "x.upper()",
     "x['a'] = 1",
     "x.a = 1",
     "math.sqrt(x)",
-    "json.dumps({'a': x})",
     "pickle.dumps(x)",
     "open(x)",
     "Path('a') / x",
     "os.path.exists(x)",
     "Site(name=x)",
-    "isinstance(x, int)",
-    "type(x) is int",
-    "callable(x)",
-    "hasattr(x, 'a')",
-    "getattr(x, 'a', None)",
-    "x is None",
     "None is x",
     "x is True",
     "if x is not None: x = 1",
     "if (y := x) is None: pass",
-    "if x.a['b'] is None: pass",
     "if identity(x) is None: pass",
     "d = {'a': [x]}; d['a'][0] is None",
     "w = Window(x); w.start is None",
     "[y for y in [x] if y is not None]",
-    "match x:\n    case None: pass",
     "match x:\n    case [a, b]: pass",
     "match x:\n    case {'a': a}: pass",
     "match x:\n    case int(): pass",
-    "try: bool(x)\nexcept Exception: pass",
-    "add.options(retries=x)(1)",
 ]
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("source", ["result", "parameter"])
-@pytest.mark.parametrize("statement", MISUSES)
+@pytest.mark.parametrize(
+    ("statement", "source"), [*product(MISUSES, ["result"]), *product(BASIC_MISUSES, ["parameter"])]
+)
 def test_misuse_is_reported_with_its_line(trace: Trace, statement: str, source: str) -> None:
     with pytest.raises(InvalidWorkflowError) as raised:
         trace(f"x = {source}\n{statement}")

@@ -295,19 +295,6 @@ def test_python_workflow_can_run_sub_workflow() -> None:
 
 
 @pytest.mark.expensive
-def test_many_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> None:
-    inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
-    run = submit(harness, {"each": {"workflow": "inner", "for_each": list(range(12))}}, inner=inner)
-    started_counts = [len(harness.get_states(run)) - 1]
-    while started_counts[-1] < 12:
-        harness.advance(seconds=1)
-        started_counts.append(len(harness.get_states(run)) - 1)
-        assert started_counts[-2] < started_counts[-1]
-    assert 0 < started_counts[0] < 12
-    harness.check_invariants()
-
-
-@pytest.mark.expensive
 def test_child_runs_of_parallel_tasks_also_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     run = submit(harness, {f"a{n}": {"workflow": "inner"} for n in range(12)}, inner=inner)

@@ -221,6 +221,7 @@ def test_items_with_large_child_runs_start_over_several_ticks(harness: Scheduler
         harness.advance(seconds=1)
         started_counts.append(len(harness.list_runs()) - 1)
     assert started_counts == [5, 10, 12]
+    harness.check_invariants()
 
 
 def test_throttled_run_starts_items_as_other_tasks_finish(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

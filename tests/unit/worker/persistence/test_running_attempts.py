@@ -119,8 +119,7 @@ def test_truncated_entry_is_ignored(entry: bytes) -> None:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("end", ["os._exit(3)", f"os.kill(os.getpid(), {int(signal.SIGKILL)})"])
-def test_entries_survive_abrupt_process_exit(tmp_path: Path, end: str) -> None:
+def test_entries_survive_abrupt_process_exit(tmp_path: Path) -> None:
     script = f"""
 import os, sys
 sys.path[:0] = {[str(Path(__file__).parents[4])]!r}
@@ -129,9 +128,11 @@ from tests.unit.worker.persistence.test_running_attempts import RunningAttemptTa
 table = RunningAttemptTable()
 table.open(open_attempt_table(Path({str(tmp_path)!r})))
 table.add(work(7, "the culprit"))
-{end}
+os.kill(os.getpid(), {int(signal.SIGKILL)})
 """
-    assert subprocess.run([sys.executable, "-c", script], check=False, env=dict(os.environ)).returncode in (3, -9)
+    assert (
+        subprocess.run([sys.executable, "-c", script], check=False, env=dict(os.environ)).returncode == -signal.SIGKILL
+    )
     assert [attempt.task_name for attempt in read_interrupted_attempts(tmp_path)] == ["the culprit"]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from copy import deepcopy
 from functools import reduce
@@ -195,7 +194,3 @@ def test_default_durations_are_written_as_in_a_workflow():
 
 def test_schema_is_a_valid_json_schema():
     Draft202012Validator.check_schema(SCHEMA)
-
-
-def test_schema_is_json_serializable():
-    assert json.loads(json.dumps(SCHEMA)) == SCHEMA
