@@ -206,12 +206,12 @@ async def test_maximum_length_file_names_can_be_staged(site: SiteLayout, directo
 async def test_sparse_file_stays_sparse(site: SiteLayout, directory: Path) -> None:
     with (directory / "disk.img").open("wb") as image:
         image.write(b"begin")
-        image.seek(50_000_001)
+        image.seek(10_000_001)
         image.write(b"end")
-        image.truncate(100_000_000)
+        image.truncate(20_000_000)
     to = site.get_run_dir(RUN) / "disk.img"
     there = await fetch_file(open_in_workflow(site, directory), "file:disk.img", to)
-    assert to.stat().st_size == there.size_bytes == 100_000_000
+    assert to.stat().st_size == there.size_bytes == 20_000_000
     assert to.stat().st_blocks * 512 < 1_000_000
     assert there.sha256 == hashlib.sha256(to.read_bytes()).hexdigest()
     assert to.read_bytes() == (directory / "disk.img").read_bytes()

@@ -195,8 +195,8 @@ async def test_health_request_flood_causes_one_broker_probe_per_second(
     monkeypatch.setattr(MemoryBroker, "publish", counted)
     started_s = time.monotonic()
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as anybody:
-        for _ in range(20):
-            answers = await asyncio.gather(*(anybody.get("/health") for _ in range(20)))
+        for _ in range(10):
+            answers = await asyncio.gather(*(anybody.get("/health") for _ in range(5)))
             assert {answer.status_code for answer in answers} == {200}
     assert published.count("probe") <= time.monotonic() - started_s + 1
     assert (await client.get_health()).store

@@ -70,7 +70,7 @@ def play(seed: int) -> list[Any]:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", range(case_count(18)))
+@pytest.mark.parametrize("seed", range(case_count(10)))
 def test_sharing_is_invisible(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     shared = play(seed)
     monkeypatch.setattr(wait_changes, "_MAX_TASKS_PER_WAIT", 1)

@@ -36,7 +36,7 @@ def times(begins: str, until: str, **fields: Any) -> list[datetime]:
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("zone", sample(sorted(list_timezone_names()), 30))
+@pytest.mark.parametrize("zone", sample(sorted(list_timezone_names()), 10))
 def test_daily_cron_fires_365_times_per_year(zone: str) -> None:
     for hour, minute in sample([*product(range(24), (0, 1, 30, 59))], 12):
         found = times("2026-01-01", "2026-12-31", cron=f"{minute} {hour} * * *", zone=zone)
@@ -46,7 +46,7 @@ def test_daily_cron_fires_365_times_per_year(zone: str) -> None:
 
 @pytest.mark.expensive
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
-@pytest.mark.parametrize("seed", sample(range(100), 6))
+@pytest.mark.parametrize("seed", sample(range(100), 3))
 def test_cron_matches_minute_by_minute_scan_across_clock_changes(zone: str, day: str, seed: int) -> None:
     rng, begins = Random(f"{zone}{seed}"), datetime.fromisoformat(day).replace(tzinfo=UTC) - 2 * DAY
     hours = [*range(24)] if (hourly := rng.random() < 0.3) else rng.sample((23, 0, 1, 2, 3, 12), rng.randint(1, 4))

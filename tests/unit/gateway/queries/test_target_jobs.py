@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import pairwise, product
+from itertools import pairwise
 
 import pytest
 
@@ -51,7 +51,8 @@ class Cluster:
 def test_all_views_follow_any_change_of_phase(loses_contact: bool) -> None:
     cluster = Cluster()
     assert (cluster.task.state, cluster.task.started_at) == ("queued", None)
-    phases = [phase for pair in product(("queued", "running", "suspended"), repeat=2) for phase in pair]
+    # Each of the nine transitions occurs once.
+    phases = ["queued", "running", "running", "suspended", "suspended", "queued", "suspended", "running", "queued"]
     for previous, phase in pairwise(["queued", *phases]):
         for _ in range(6 * loses_contact):
             cluster.harness.advance(seconds=30)

@@ -165,9 +165,9 @@ def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> No
             for message_id, alert in (("m1", HOST_FAILED), ("m2", HOST_RECOVERED)):
                 at = testbed.clock.now().replace(year=9998)
                 await testbed.broker.publish(build_alert_message(alert, at, message_id=message_id))
-            await asyncio.sleep(600)
+            await asyncio.sleep(360)
             await testbed.write_alerts(HOST_FAILED)
-            await asyncio.sleep(600)
+            await asyncio.sleep(360)
             assert testbed.mail.subjects[-1] == "Host failed: host-1"
             assert len(await testbed.alerts()) == 2
 

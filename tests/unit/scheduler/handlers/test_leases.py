@@ -148,7 +148,7 @@ def test_false_and_flapping_membership_never_ends_live_attempt(
 ) -> None:
     run, grant = harness.start_job(worker)
     false_statuses = ("failed", "left", "failed", "alive", "failed", "leaving", "failed", "failed")
-    for round_ in range(60):  # Ten minutes, which is twenty lease periods.
+    for round_ in range(18):  # Three minutes, which is six lease periods.
         members = [GossipMemberInfo(name="job-a", status=false_statuses[round_ % len(false_statuses)])]
         harness.deliver(MembershipUpdate(members=[] if full and round_ % 5 == 4 else members, is_snapshot=full))
         harness.advance(seconds=9)

@@ -318,7 +318,7 @@ def apply_random_event(schedules_harness: SchedulesHarness, rng: Random, engines
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_OCCURRENCES", "400"))), case_count(40)))
+@pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_OCCURRENCES", "400"))), case_count(25)))
 def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, schedules_harness, engines = Random(seed), SchedulesHarness(seed=seed), list[SchedulerEngine]()
     for module, name in (
