@@ -199,7 +199,7 @@ def test_workflow_gives_same_result_across_sites_without_shared_directory(
 ) -> None:
     (tmp_path / "words").write_text("b\nc\na\n")
     text = FILES.replace("file:words", f"file:{tmp_path}/words").replace("[bring]", "[bring]\n    site: west")
-    text = text.replace("inputs: [data, done]", "inputs: [data, done]\n      target: hpc")
+    text = text.replace("inputs: [data, done]", "inputs: [data, done]\n    target: hpc")
     text = text.replace("[go-on]", "[go-on]\n    site: west")
     with LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
         fleet.start("scheduler", "gateway", "data_staging")
