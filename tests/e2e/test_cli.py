@@ -181,19 +181,6 @@ def test_imported_dag_resumes_from_rescue_file(terminal: Terminal) -> None:
     assert ((directory / "a.out").read_text(), (directory / "b.out").read_text()) == ("once\n", "here")
 
 
-def test_failed_run_writes_rescue_file_from_which_new_run_resumes(terminal: Terminal) -> None:
-    tasks = "  once: {argv: [sh, -c, 'echo x >> counted']}\n  then: {needs: [once], argv: [cat, late]}\n"
-    (terminal.directory / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks}")
-    failed = terminal.run("submit", "half.yaml", "--watch", "--rescue-to", "half.rescue")
-    assert failed.returncode == 1, failed.stderr
-    assert "warrener submit … --rescue half.rescue" in failed.stderr
-    (terminal.directory / "half.yaml").write_text(f"workflow: half\ntasks:\n{tasks.replace('cat, late', 'echo')}")
-    done = terminal.run("submit", "half.yaml", "--watch", "--rescue", "half.rescue", "--rescue-to", "no.rescue")
-    assert done.returncode == 0, done.stderr
-    assert "once succeeded" in done.stdout
-    assert not (terminal.directory / "no.rescue").exists()
-
-
 def test_json_output_is_machine_readable(terminal: Terminal) -> None:
     done = terminal.run("submit", "bad.yaml", "--watch", "--json")
     run = json.loads(done.stdout)
@@ -414,7 +401,6 @@ def test_submit_leaves_the_state_of_a_stopped_server_alone(offline: Terminal) ->
             ("workflows", "import", "executed.json", "--submit", "-o", "x.yaml"),
             "--submit and --output cannot be combined",
         ),
-        (("submit", "hello.yaml", "--rescue-to", "x"), "--rescue-to requires --watch"),
         (("workflows", "import", "executed.json", "--watch"), "--watch and --key require --submit"),
         (
             ("workflows", "import", "executed.json", "--time-scale", "0"),

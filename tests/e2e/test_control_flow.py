@@ -95,31 +95,22 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
     assert "once more" in displayed
 
 
-def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, client: Client) -> None:
-    wf = WorkflowBuilder("changing", params={"year": 2012})
-    first = wf.task("first", shell="until test -e go; do sleep 0.1; done")
-    wf.task("second", needs=[first], shell="echo $YEAR > year", env={"YEAR": wf.params["year"]})
-    run = client.submit(wf)
-    directory = terminal.directory / "state/site/runs" / run.id
-    while not directory.exists():
-        assert client.get_status(run.id, wait_s=5).state in ("accepted", "running")
-    terminal.check_output("runs", "update", run.id, "-p", "year=2014", "--reason", "a slip")
-    (terminal.directory / "more.yaml").write_text(
-        'tasks: {third: {needs: [second], shell: "cat year > copy; test -e fixed"}}'
+def test_edited_workflow_and_new_parameter_start_linked_runs(terminal: Terminal, client: Client) -> None:
+    text = "workflow: linked\nparams: {version: '1.0', year: 2012}\ntasks:\n  show: {argv: [COMMAND, ARGUMENT]}\n"
+    text, file = (
+        text.replace("ARGUMENT", "'{{ params.version }}/{{ params.year }}'"),
+        terminal.directory / "linked.yaml",
     )
-    terminal.check_output("tasks", "add", run.id, "more.yaml")
-    while len(client.get_status(run.id).tasks) < 3:
-        client.get_status(run.id, wait_s=1, etag="")
-    (directory / "go").touch()
-    assert run.wait(60).state == "failed"
-    assert (directory / "copy").read_text() == "2014\n"
-    wf.task("third", needs=["second"], argv=["test", "-e", "copy"])
-    (terminal.directory / "fixed.yaml").write_text(wf.to_yaml())
-    terminal.check_output("rerun", run.id, "--with", "fixed.yaml")
-    while client.get_task(run.id, "third").attempt == 1:
-        client.get_status(run.id, wait_s=1, etag="")
-    assert run.wait(60).state == "succeeded"
-    assert (client.get_task(run.id, "first").attempt, client.get_task(run.id, "second").attempt) == (1, 1)
+    file.write_text(text.replace("COMMAND", "'false'"))
+    failed = client.submit(file, {"year": 2014})
+    assert failed.wait(60).state == "failed"
+    file.write_text(text.replace("COMMAND", "echo"))
+    terminal.check_output("rerun", failed.id, "--with", "linked.yaml", "--watch")
+    second = client.get_status("last")
+    assert (second.state, second.continues, client.get_status(failed.id).state) == ("succeeded", failed.id, "failed")
+    terminal.check_output("rerun", "last", "-p", "version=1.10", "--watch")
+    assert "1.10/2014" in terminal.check_output("logs", "last", "show")
+    assert f"continues run {second.id}" in terminal.check_output("status", "last")
 
 
 def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, client: Client) -> None:
@@ -192,9 +183,9 @@ def test_rerun_keeps_code_package_and_values_unless_replaced(
     run = client.get_run(terminal.submit(f"{tmp_path}/flow.yaml", "--dir", str(tmp_path), "--env", "prod"))
     assert run.wait(60).state == "succeeded"
     script.write_text(script.read_text().replace("old-", "new-"))
-    client.rerun(run.id, ["plain"], workflow=client.prepare(tmp_path / "flow.yaml"))
-    assert run.wait(60).state == "succeeded"
-    client.rerun(run.id, workflow=client.prepare(tmp_path / "flow.yaml", code=tmp_path))
-    assert run.wait(60).state == "succeeded"
+    for code in (None, tmp_path):
+        linked = client.rerun(run.id, workflow=client.prepare(tmp_path / "flow.yaml", code=code))
+        assert client.get_run(linked.id).wait(60).state == "succeeded"
     both = [f"{age}-{token}" for age in ("new", "old") for token in ("inner", "item", "own", "there")]
-    assert sorted(log.read_text().split()) == [*both, "old-there"]
+    lines = log.read_text().split()
+    assert (sorted({*lines}), lines.count("old-there"), lines.count("new-there")) == (both, 2, 1)

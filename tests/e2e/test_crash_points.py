@@ -102,14 +102,6 @@ async def crash_during_large_rerun(scenario: CrashScenario) -> None:
     assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 10, ("skipped", 0): 4_990}
 
 
-async def crash_during_rescue(scenario: CrashScenario) -> None:
-    failed = await scenario.submit("jobs", code=3)
-    await scenario.wait_for_state(failed, "failed")
-    async with scenario.crashing():
-        run = await scenario.submit("jobs", code=3, rescue=await scenario.client.get_rescue_file(failed))
-    assert await scenario.wait_for_state(run, "failed") == {"first": ("succeeded", 0), "second": ("failed", 1)}
-
-
 async def crash_during_abort(scenario: CrashScenario) -> None:
     async with scenario.crashing(1 + SEED % 2):  # Crash on the halt, or on the cancellation of the child run.
         run = await scenario.submit("halts", code=3)
@@ -117,16 +109,13 @@ async def crash_during_abort(scenario: CrashScenario) -> None:
     assert tasks == {"first": ("failed", 1), "within": ("cancelled", 1), "t1": ("succeeded", 1)}
 
 
-async def crash_during_revision(scenario: CrashScenario) -> None:
+async def crash_during_approval(scenario: CrashScenario) -> None:
     run = await scenario.submit("approval")
     await scenario.wait_for_state(run, "running")
     async with scenario.crashing():
         with pytest.raises(GatewayUnavailableError):
-            await scenario.client.add(run, {"tasks": {"more": {"needs": ["first"], "argv": ["true"]}}})
-    await wait_until(
-        lambda: scenario.client.approve(run, "first"), ignore=GatewayUnavailableError, timeout_s=END_WITHIN_S
-    )
-    assert await scenario.wait_for_state(run, "succeeded") == {"first": ("succeeded", 1), "more": ("succeeded", 1)}
+            await scenario.client.approve(run, "first")
+    assert await scenario.wait_for_state(run, "succeeded") == {"first": ("succeeded", 1)}
 
 
 async def crash_during_continued_job(scenario: CrashScenario) -> None:
@@ -141,9 +130,8 @@ SCENARIOS = [
     ("scheduler.command-started", crash_during_large_rerun),
     ("scheduler.half-reopened", crash_during_large_rerun),
     ("scheduler.command-forwarded", crash_during_large_rerun),
-    ("scheduler.command-started", crash_during_rescue),
     ("scheduler.command-forwarded", crash_during_abort),
-    ("gateway.command-stored", crash_during_revision),
+    ("gateway.command-stored", crash_during_approval),
     ("worker.started", crash_during_continued_job),
     ("worker.executed", crash_during_continued_job),
 ]

@@ -180,5 +180,5 @@ def test_commands_accept_python_files(project: Terminal, client: Client) -> None
     assert triggered.wait(timeout=100).state == "failed"
     file.write_text(ETL.replace("1 // 0", "day.year"))
     project.check_output("rerun", triggered.id, "--with", "etl.py")
-    assert triggered.result(timeout=100) == {"check": 2026}
+    assert client.get_run("last").result(timeout=100) == {"check": 2026}
     assert client.submit(examples.add_two, {"n": 1}).result(timeout=100) == 3

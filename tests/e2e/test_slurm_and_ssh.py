@@ -285,7 +285,6 @@ def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
             client.submit(workflow, owner="eve")
         waiting = client.submit(workflow, owner="bob")
         client.submit(workflow, owner="ada").result(timeout=60)
-        client.add(waiting.id, {"workflow": "own", "tasks": {"more": workflow["tasks"]["t"]}})
-        assert "WARRENER_TARGET_NAME=hpc WARRENER_ACCOUNT=chem" in terminal.check_output("why", f"{waiting.id}/more")
+        assert "WARRENER_TARGET_NAME=hpc WARRENER_ACCOUNT=chem" in terminal.check_output("why", f"{waiting.id}/t")
         client.pause("target/hpc")
         wait_until_sync(lambda: any(worker.state == "drained" for worker in client.list_workers()))

@@ -6,7 +6,6 @@ covers those arguments except for the item, and a task reads only the files of i
 
 from __future__ import annotations
 
-import copy
 import json
 from dataclasses import dataclass
 from random import Random
@@ -39,19 +38,6 @@ def draw_workflow(rng: Random, features: set[str]) -> dict[str, Any]:
 def copy_as_other_workflow(workflow: dict[str, Any]) -> dict[str, Any]:
     """Return a workflow named `beta` with the same task names and cache keys, whose programs give different results."""
     return json.loads(json.dumps(workflow).replace("alpha", "beta"))
-
-
-def edit_one_task(rng: Random, workflow: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy in which one task computes something else, as after a bug fix by its author."""
-    workflow = copy.deepcopy(workflow)
-    tasks = [task for item in (workflow, *workflow.get("workflows", {}).values()) for task in item["tasks"].values()]
-    # An explicit key promises that the work is the same, so such a task is not edited.
-    editable = [task for task in tasks if _get_args(task) is not None and "key" not in task.get("cache", ())]
-    if editable:
-        task = rng.choice(editable)
-        edit = rng.randrange(1000)
-        _get_args(task)["edit"] = edit if "call" in task else str(edit)
-    return workflow
 
 
 def move_into_subworkflows(workflow: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:

@@ -194,11 +194,11 @@ class Scenario:
                 [(4, self._cancel), (3, self._resume)] if run.is_paused else [(2, self._cancel), (2, self._pause)]
             )
             actions += [] if run.is_paused else [(1.5, self._pause_and_cancel)]
-            actions += [(0.5, self._cancel_subworkflow), (0.5, self._change_params)]
+            actions += [(0.5, self._cancel_subworkflow)]
         if run.state in ("failed", "cancelled"):
             actions += [(5, self._retry), (2, self._retry_all)]
         if run.has_started:
-            actions += [(6 if run.state in FINAL else 2, self._rerun), (1 if run.state in FINAL else 0.3, self._edit)]
+            actions += [(6 if run.state in FINAL else 2, self._rerun)]
         (action,) = rng.choices([one for _, one in actions], [weight for weight, _ in actions])
         self.counts[action.__name__.lstrip("_")] += 1
         await action(run)
@@ -324,27 +324,6 @@ class Scenario:
         for path in [*run.source_versions]:
             if path == prefix or path.startswith(f"{prefix}/"):
                 del run.source_versions[path]
-
-    async def _edit(self, run: RunModel) -> None:
-        """Edit the workflow, and rerun with the new file."""
-        before, run.workflow = run.workflow, generator.edit_one_task(self.rng, run.workflow)
-        self._note(f"edited workflow: {json.dumps(run.workflow)}")
-        if not await self._send_rerun(run, {"workflow": self._nest(run.workflow)}):
-            run.workflow = before
-
-    async def _change_params(self, run: RunModel) -> None:
-        """Change a parameter, and rerun every task. Without the rerun, tasks that have started keep the old value."""
-        params = {"x": run.params.get("x", 0) + 1}
-        if await self._request("POST", f"/runs/{run.id}/change", {"params": params}):
-            run.params, run.is_overridden = params, True
-            tasks = self._nest(run.workflow)["tasks"]
-            body = {
-                "tasks": [*tasks],
-                "cancel": True,
-                "fresh_items": any("for_each" in task for task in tasks.values()),
-            }
-            response = await self._send_rerun(run, body)
-            run.is_overridden = not response or bool(response["pending"])
 
     # Faults
 

@@ -87,7 +87,7 @@ MATRIX = [
     *expect("viewer object", "401 401 404 404 404 200 200 200 200 200 200",
         "GET ~/runs/$run", "GET ~/runs/$run/params", "GET ~/runs/$run/outputs", "GET ~/runs/$run/dependencies",
         "GET ~/runs/$waiting_run/explanation", "GET ~/runs/$run/graph", "GET ~/runs/$run/timeline",
-        "GET ~/runs/$run/resources", "GET ~/runs/$run/rescue", "GET ~/runs/$run/provenance",
+        "GET ~/runs/$run/resources", "GET ~/runs/$run/provenance",
         "GET ~/runs/$run/files/out.txt", "GET ~/runs/$run/file-pages?path=out.txt",
         "GET ~/runs/$waiting_run/tasks?wait_reason=true", "GET ~/runs/$run/tasks/work",
         "GET ~/runs/$run/tasks/work/dependencies", "GET ~/runs/$run/tasks/work/output",
@@ -103,8 +103,7 @@ MATRIX = [
         "POST ~/runs/$new_run/cancel", "POST ~/runs/$new_cancelled_run/rerun", "POST ~/runs/$new_run/pause",
         "POST ~/runs/$new_paused_run/resume", "POST ~/runs/$new_driven_run/drive",
         ("POST ~/runs/$new_run/skip", {"task": "gate"}), ("POST ~/runs/$new_run/approve", {"task": "gate"}),
-        ("POST ~/runs/$new_run/throttle", {"max_parallel": 1}), ("POST ~/runs/$new_run/change", {"priority": 2}),
-        ("POST ~/runs/$new_run/add", {"workflow": {"tasks": {"more": {"approve": True, "argv": ["true"]}}}})),
+        ("POST ~/runs/$new_run/throttle", {"max_parallel": 1}), ("POST ~/runs/$new_run/change", {"priority": 2})),
     *expect("maintainer object", "401 401 404 404 404 403 403 403 403 200 200",
         "POST ~/backfills/$backfill/pause", "POST ~/backfills/$backfill/resume",
         "POST ~/backfills/$new_backfill/cancel", ("POST ~/alerts/$new_alert/ack", {"by": "me"})),
@@ -484,10 +483,8 @@ async def test_counts_cover_only_the_callers_projects(site: TwoProjects) -> None
 
 async def test_maintainer_cannot_run_commands_under_the_owners_cluster_account(site: TwoProjects) -> None:
     site.tokens["ada"] = bearer(await create_user(site.store, "ada", {PROJECT: "submitter"}))
-    run, body = (
-        await site.submit(GATE, "deferred", "ada"),
-        {"workflow": {"tasks": {"more": {"approve": True, "argv": ["true"]}}}},
-    )
-    assert (await site.send("maintainer", f"POST /runs/{run}/add", body)).status_code == 403
+    run, body = await site.submit(GATE, "deferred", "ada"), {"workflow": GATE}
     await site.call("maintainer", f"POST /runs/{run}/change", {"priority": 2})
-    await site.call("ada", f"POST /runs/{run}/add", body)
+    await site.call("ada", f"POST /runs/{run}/cancel?wait_s=30")
+    assert (await site.send("maintainer", f"POST /runs/{run}/rerun", body)).status_code == 403
+    await site.call("ada", f"POST /runs/{run}/rerun", body)

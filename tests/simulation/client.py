@@ -14,15 +14,12 @@ from tests.simulation.events import producers
 from tests.simulation.invariants import MANUAL_OUTPUT, InvariantChecker
 from tests.simulation.store import SimStore
 from tests.simulation.trace import Trace
-from warrener.api.runs import AddTasksRequest, ChangeRunRequest
 from warrener.broker.base import Message, QueueDeclaration
 from warrener.broker.topology import CONTROL_EXCHANGE, REPORTS_EXCHANGE, SUBMISSIONS_QUEUE
 from warrener.core.cpu_limit import stopped_cpu_clock
 from warrener.core.errors import (
     BrokerUnavailableError,
-    ConflictError,
     InvalidMessageError,
-    InvalidWorkflowError,
     StoreRejectedError,
     StoreUnavailableError,
 )
@@ -40,8 +37,6 @@ from warrener.messages.submissions import CancelRunsMessage, RunSubmission, Subm
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import SubmissionPlanner, build_definition_row
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes import run_revisions
-from warrener_services.gateway.submission_admission import validate_submission
 
 OWNER = "tester"
 _REPLIES = QueueDeclaration("replies.client", exclusive=True)
@@ -172,43 +167,19 @@ class SimClient:
             self._checks.reopened.add(run)
             await self.send_command(run, "rerun", dump_json({"tasks": ["t0"], "cancel": self._rng.random() < 0.5}))
 
-    async def revise(self, key: str, action: Literal["change", "add", "skip"], task: str) -> None:
-        """Change the run's parameter, add a task that depends on `task`, or skip `task`."""
-        run, number = self._checks.accepted.get((OWNER, key)), self._rng.randrange(1, 10**6)
+    async def override(self, key: str, action: Literal["change", "skip"], task: str) -> None:
+        """Change the run's priority, or skip `task`."""
+        run, number = self._checks.accepted.get((OWNER, key)), self._rng.randrange(10)
         if run is None:
             return
         self._trace.add("client", action, run, task)
-        if action == "skip":
-            self._checks.reopened.add(run)
-            await self.send_command(
-                run, "skip", dump_json({"tasks": [task], "succeeded": number % 2 == 0, "output": MANUAL_OUTPUT})
-            )
+        if action == "change":
+            await self.send_command(run, "change", dump_json({"priority": number}))
             return
-        # The run may have finished, no task may depend on a `finally` task, and a user gives up if the store is
-        # unavailable.
-        with suppress(ConflictError, InvalidWorkflowError, StoreUnavailableError):
-            if action == "change":
-                await run_revisions.change(run, ChangeRunRequest(params={"p": number}), self._gateway)
-            else:
-                more = {f"more-{number}": {"call": {"function": "app.f"}, "needs": [task]}}
-                await run_revisions.add(run, AddTasksRequest(workflow={"tasks": more}, reason=min(more)), self._gateway)
-
-    async def rescue(self, key: str, workflow: dict[str, Any]) -> None:
-        """Submit a rescue run that does the remaining work of a failed or cancelled run."""
-        run, name = self._checks.accepted.get((OWNER, key)), RunIdempotencyKey(OWNER, f"{key}-rescued")
-        if run is None or self._checks.get_run_state(run) not in ("failed", "cancelled"):
-            return
-        self._trace.add("client", "rescue", run)
-        with suppress(ConflictError, StoreUnavailableError):
-            file = await run_revisions.get_rescue_file(run, self._gateway)
-            body = dump_json({"workflow": workflow, "owner": OWNER, "key": name.key, "rescue": file})
-            new = await validate_submission(self._gateway, "default", body.encode())
-            changes = ChangeSet(
-                runs=RunChanges(definitions=[new.definition], new=[*new.rows]),
-                commands=RunCommandChanges(new=[*new.commands]),
-            )
-            await self._write(lambda tx: tx.runs.get_by_keys([name]) or tx.write(changes))
-            self._checks.record_acceptance(OWNER, name.key, new.rows[0].id)
+        self._checks.reopened.add(run)
+        await self.send_command(
+            run, "skip", dump_json({"tasks": [task], "succeeded": number % 2 == 0, "output": MANUAL_OUTPUT})
+        )
 
     async def answer_approvals(self) -> None:
         """Approve or reject the tasks that wait for approval, until cancelled. Some answers arrive late or twice."""

@@ -69,7 +69,7 @@ class InvariantChecker:
         self._rows: object = None
         self._runs: dict[str, RunSnapshot] = {}
         self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
-        self._revised_after_start: dict[str, set[int]] = defaultdict(set)
+        self._extended_after_start: dict[str, set[int]] = defaultdict(set)
         self.accepted: dict[tuple[str, str], str] = {}
         """The run ID that the client received for each owner and key."""
         self.reopened: set[str] = set()
@@ -125,15 +125,9 @@ class InvariantChecker:
         self._runs, self._tasks = runs, tasks
 
     def _detect_reopened_runs(self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
-        """Mark as reopened the child runs of retried tasks, and runs revised after `finally` had begun."""
-        closing = {
-            task.run
-            for task in self._tasks.values()
-            if task.is_finally and (task.state in FINAL_TASK_STATES or not task.unmet_needs)
-        }
+        """Mark as reopened the child runs of retried tasks."""
         for run in runs.values():
-            is_tried_again = run.parent is not None and tasks[run.parent, run.parent_n].attempt > 1
-            if is_tried_again or (run.id in closing and self._runs[run.id].digest != run.digest):
+            if run.parent is not None and tasks[run.parent, run.parent_n].attempt > 1:
                 self.reopened.add(run.id)
 
     def _check_limits(self, limited: list[TaskSnapshot]) -> None:
@@ -225,13 +219,15 @@ class InvariantChecker:
                 self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
 
     def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
-        """Load the dependencies of a run. A revision of its dependencies does not affect a task that has started."""
+        """Load the dependencies of a run. A dependency on a generated task does not affect a task that has started."""
         cases = "coalesce(':' || (SELECT group_concat(value) FROM json_each(cases)), '')"  # The reference's notation.
         query = f"SELECT upstream, n, condition || {cases} FROM needs WHERE run = ?"
         needs = self._database.connection.execute(query, (run,)).fetchall()
         if run in self._needs:
-            self._revised_after_start[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}
-            self._revised_after_start[run] -= {
+            self._extended_after_start[run] |= {
+                n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None
+            }
+            self._extended_after_start[run] -= {
                 n for n, task in own.items() if task.state is TaskState.WAITING and task.unmet_needs
             }
         if own:
@@ -276,7 +272,7 @@ class InvariantChecker:
                 continue
             # The task's map has a different list of items by now.
             left_out = task.parent in lists and task.n not in lists[task.parent]
-            is_free = left_out or task.n in self._revised_after_start[run] or self._semantics.is_marked_succeeded(task)
+            is_free = left_out or task.n in self._extended_after_start[run] or self._semantics.is_marked_succeeded(task)
             # The upstream map may have run again since.
             is_free |= run in self.reopened and task.state is TaskState.UPSTREAM_FAILED and bool(maps.get(task.n))
             if task.state is not TaskState.CANCELLED and not is_free:

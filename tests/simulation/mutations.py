@@ -176,7 +176,7 @@ def _disable_timeout_growth() -> Sequence[Patch]:
 
 
 def _ignore_skip_commands() -> Sequence[Patch]:
-    """Mark a skip or rescue command as done without changing its tasks."""
+    """Mark a skip command as done without changing its tasks."""
     return [(run_commands, "_skip_task", lambda *_: None)]
 
 

@@ -17,9 +17,7 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState
 from warrener.messages.dispatches import Dispatch
 
-_AUDIT_QUERY = (
-    "SELECT rowid, run, action, reason, detail FROM audit_entries WHERE problem IS NULL AND rowid > ? ORDER BY rowid"
-)
+_AUDIT_QUERY = "SELECT rowid, run, action, detail FROM audit_entries WHERE problem IS NULL AND rowid > ? ORDER BY rowid"
 _ATTEMPTS = "SELECT cause, exit_code FROM attempts WHERE run = ? AND n = ? AND attempt < ?"
 
 
@@ -35,12 +33,10 @@ class WorkflowSemanticsChecker:
         self._last_audit_id = 0
         self._named: dict[str, set[tuple[str, str]]] = defaultdict(set)
         """For each kind of operator command, the runs and tasks that it has named."""
-        self._changed: dict[tuple[str, int], int] = {}
-        """The new parameter value for each task that had not started when the operator changed the parameter."""
 
     def is_marked_succeeded(self, task: TaskSnapshot) -> bool:
-        """Return whether the operator or a rescue file has marked the task as succeeded."""
-        is_named = any((task.run, task.name) in self._named[subject] for subject in ("skip", "rescue"))
+        """Return whether the operator has marked the task as succeeded."""
+        is_named = (task.run, task.name) in self._named["skip"]
         return is_named and task.state is TaskState.SUCCEEDED
 
     def check_commit(
@@ -67,27 +63,15 @@ class WorkflowSemanticsChecker:
     def _read_audit_entries(self, own: dict[str, dict[str, TaskSnapshot]]) -> None:
         done = self._connection.execute(_AUDIT_QUERY, (self._last_audit_id,)).fetchall()
         last = {run: number for number, run, *_ in done}
-        for number, run, subject, reason, text in done:
+        for number, run, subject, text in done:
             self._last_audit_id, detail = number, json.loads(text or "{}")
-            names = [reason] if subject == "add" else [*detail.get("tasks", ()), *detail.get("done", ())]
+            names = detail.get("tasks", ())
             self._named[subject] |= {(run, name) for name in names}
-            if subject == "change":
-                self._record_param_change(own[run], detail["params"]["p"])
-            if subject in ("skip", "rescue") and last[run] == number and run not in self._corrupted:
-                expected = TaskState.SUCCEEDED if subject == "rescue" or detail["succeeded"] else TaskState.SKIPPED
+            if subject == "skip" and last[run] == number and run not in self._corrupted:
+                expected = TaskState.SUCCEEDED if detail["succeeded"] else TaskState.SKIPPED
                 for task in map(own[run].__getitem__, names):
                     if task.state is not expected:
                         self._violate(f"the task {run}/{task.name} is {task.state} after a {subject}")
-        for run, name in self._named["add"]:
-            # A run that waits for admission has no tasks yet, so only its definition can have the new one.
-            if (own[run] and name not in own[run]) or name not in self._get_definition(run)["tasks"]:
-                self._violate(f"a person added {name} to the run {run}, which does not have it")
-
-    def _record_param_change(self, own: dict[str, TaskSnapshot], value: int) -> None:
-        for task in own.values():
-            self._changed.pop((task.run, task.n), None)
-            if task.state in (TaskState.WAITING, TaskState.READY) and not task.attempt and task.parent is None:
-                self._changed[task.run, task.n] = value
 
     # ── Workflow definitions ─────────────────────────────────────────────────────────────────────────────────
 
@@ -109,8 +93,6 @@ class WorkflowSemanticsChecker:
 
     def _check_task(self, previous: TaskSnapshot | None, task: TaskSnapshot, own: dict[str, TaskSnapshot]) -> None:
         name, task_spec = f"{task.run}/{task.name}", self._get_task_spec(task)
-        if task.attempt and (task.run, task.name) in self._named["rescue"]:
-            self._violate(f"the task {name} ran, and a rescue file calls it done")
         if task.kind == "workflow":
             self._check_children(name, task)
         if "generates_tasks" in task_spec and task.state is TaskState.SUCCEEDED:
@@ -146,7 +128,7 @@ class WorkflowSemanticsChecker:
     def _check_added(
         self, name: str, previous: TaskSnapshot | None, task: TaskSnapshot, own: dict[str, TaskSnapshot]
     ) -> None:
-        """Check that a run has exactly the tasks that a task generated, and none from the task's earlier attempts."""
+        """Check that a run has exactly the tasks that a task generated."""
         if (previous and previous.state is TaskState.CANCELLING) or self._runs[task.run].state in (
             "cancelling",
             "cancelled",
@@ -181,14 +163,12 @@ class WorkflowSemanticsChecker:
     # ── Dispatches ───────────────────────────────────────────────────────────────────────────────────────────
 
     def check_dispatch(self, dispatch: Dispatch) -> None:
-        """Check that a dispatch has the correct parameter, map item and increased timeout."""
+        """Check that a dispatch has the correct map item and increased timeout."""
         task = self._tasks[dispatch.run, dispatch.n]
         if task.run in self._corrupted:
             return
         task_spec, expected = self._get_task_spec(task), dict[str, Any]()
         actual = {**dispatch.body.get("args", {}), "timeout": dispatch.timeout_s}
-        if "p" in actual and (task.run, task.n) in self._changed:
-            expected["p"] = self._changed[task.run, task.n]
         if "item" in actual:
             index = int(dispatch.task_name.partition("[")[2].partition("]")[0])
             each = task_spec["for_each"]

@@ -391,7 +391,7 @@ class Simulator:
         await asyncio.gather(*(client.submit(workflow, keys, transport) for transport in transports))
         for _ in range(rng.choice((0, 0, 1, 2))):
             await asyncio.sleep(rng.choice((0.2, 1.0, 4.0)))
-            await client.revise(keys[-1], rng.choice(("change", "add", "skip")), rng.choice([*workflow["tasks"]]))
+            await client.override(keys[-1], rng.choice(("change", "skip")), rng.choice([*workflow["tasks"]]))
         if cancel_after_s is not None:
             await asyncio.sleep(cancel_after_s)
             await client.cancel(keys[0], rng.choice(("store", "message")))
@@ -400,13 +400,10 @@ class Simulator:
             await client.intervene(keys[0], rng.choice(("rerun", "pause", "pause")))
         if retry_after_s is not None:
             await asyncio.sleep(retry_after_s)
-            match rng.choice(("retry", "retry", "rescue", "rescue", "skip")):
-                case "retry":
-                    await client.retry(keys[0])
-                case "rescue":
-                    await client.rescue(keys[0], workflow)
-                case _:
-                    await client.revise(keys[0], "skip", rng.choice([*workflow["tasks"]]))
+            if rng.random() < 0.75:
+                await client.retry(keys[0])
+            else:
+                await client.override(keys[0], "skip", rng.choice([*workflow["tasks"]]))
 
     # ── Fault injection ──────────────────────────────────────────────────────────────────────────────────────
 

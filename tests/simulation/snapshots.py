@@ -56,7 +56,7 @@ class TaskSnapshot:
     kind: str
     exit_code: int | None
     wait_type: str | None
-    flags: int = field(compare=False)  # A revision can also change the flags of a finished task.
+    flags: int = field(compare=False)  # The scheduler can also change the flags of a finished task.
     message: str | None = field(compare=False)
 
     @property

@@ -40,7 +40,7 @@ class RunCommandRequest(RequestModel):
 
 
 class RerunRequest(RunCommandRequest):
-    """A request to run some tasks of a run again."""
+    """A request to run some tasks of a run again or, with `workflow` or `params`, to start a linked run."""
 
     tasks: list[TaskNameText] = Field(
         default=[],
@@ -57,33 +57,22 @@ class RerunRequest(RunCommandRequest):
     fresh_items: bool = Field(
         default=False, description="Make maps among these tasks determine their items again and rerun all of them."
     )
-    workflow: dict[str, Json] | None = Field(
-        default=None, description="A corrected definition. The tasks that it changes are also rerun."
-    )
+    workflow: dict[str, Json] | None = Field(default=None, description="An edited definition for a linked run.")
+    params: dict[str, Json] = Field(default={}, description="New values for some parameters of a linked run.")
 
 
 class ChangeRunRequest(RunCommandRequest):
-    """A request to change a run's parameters, priority or task fields. Only unstarted tasks are affected."""
+    """A request to change the priority of a run or a task, or the parameters of a run that is still queued."""
 
-    params: dict[str, Json] = Field(default={}, description="New values for some of the parameters.")
+    params: dict[str, Json] = Field(default={}, description="New values for some parameters of a queued run.")
     priority: int | None = Field(default=None, ge=0, le=9)
-    task: TaskNameText | None = Field(default=None, description="The task whose fields change.")
-    fields: dict[str, Json] = Field(default={}, description="The task's new fields. A null value removes a field.")
-    workflow: dict[str, Json] | None = Field(default=None, description="A complete new definition.")
+    task: TaskNameText | None = Field(default=None, description="The only task whose priority changes.")
 
 
 class ThrottleRunRequest(RunCommandRequest):
     """A request to change the `max_parallel` with which a run was submitted."""
 
     max_parallel: int = Field(ge=1, le=MAX_PARALLEL)
-
-
-class AddTasksRequest(RunCommandRequest):
-    """A request to add tasks to an unfinished run."""
-
-    workflow: dict[str, Json] = Field(
-        description="A definition that contains the new tasks and any workflows that they run."
-    )
 
 
 class DriveRunRequest(RunCommandRequest):
@@ -174,11 +163,6 @@ class RunRequest(RequestModel):
         default_factory=list, max_length=MAX_TAGS, description="Tags by which the run can be found."
     )
     note: NoteText = Field(default="", description="A free-text note.")
-    rescue: dict[str, Json] | None = Field(
-        default=None,
-        description="The completed work of an earlier run, from GET /api/v1/runs/{run}/rescue. "
-        "This run does not repeat it.",
-    )
 
 
 class SubmitRequest(RunRequest):
@@ -321,6 +305,7 @@ class RunView(ResponseModel):
     )
     site: LongString | None = None
     parent: LongString | None = Field(default=None, description="The ID of the parent run, if this is a child run.")
+    continues: LongString | None = Field(default=None, description="For a linked run, the ID of the run it continues.")
     accepted_at: UtcDatetime
     finished_at: UtcDatetime | None = None
     task_count: Int64 = Field(

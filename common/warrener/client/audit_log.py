@@ -28,21 +28,13 @@ def format_audit_action(entry: AuditEntryView) -> str:
 
 
 def _format_options(detail: Mapping[str, Json]) -> str:
-    """Format the options of an action or, for a run that started from a rescue file, how many tasks it reused."""
-    if (done := detail.get("done")) is not None:
-        return f" of {len(done):,} done task{'' if len(done) == 1 else 's'}"
     return "".join(f" {label}" for option, label in _OPTION_LABELS.items() if detail.get(option))
 
 
 def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
-    """Yield a text for each parameter, priority or task field that a user's update to a run changed."""
-    before = detail.get("was", {}).get("params", {})
-    for name, value in detail.get("params", {}).items():
-        if name not in before or before[name] != value:
-            yield f"{name}={json.dumps(value, ensure_ascii=False)}"
+    """Yield a text for each parameter or setting that a user's update to a run changed."""
+    yield from (f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in detail.get("params", {}).items())
     yield from (f"{name}={detail[name]}" for name in ("priority", "max_parallel") if name in detail)
-    for task in detail.get("must", ()):
-        yield from (f"{task}.{name}" for name in detail.get("fields", ()))
 
 
 def _shorten(text: str) -> str:

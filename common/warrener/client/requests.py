@@ -180,8 +180,6 @@ def serialize_run(run: RunRequest) -> str:
         fields["tags"] = run.tags
     if run.note:
         fields["note"] = run.note
-    if run.rescue is not None:
-        fields["rescue"] = run.rescue
     text = _dump_json(fields, "params")
     try:
         # Check at the nesting depth of a batch, where one bad run would fail the others.

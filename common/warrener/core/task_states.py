@@ -64,7 +64,6 @@ class TaskFlag(IntFlag):
     """Facts about a task that the scheduler records in addition to its state. The values are stored."""
 
     NONE = 0
-    OUTDATED = 1  # The task started before its run was revised. The revision takes effect when the task runs again.
     ABORTED_RUN = 2  # The task has aborted its run through `abort_on`, and the abort is still in effect.
     SURVIVES_WORKER = 4  # The attempt keeps running without its worker and without a lease, as a batch job does.
     APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
@@ -103,7 +102,6 @@ class SkipReason(StrEnum):
     CASE = "case"  # Its switch selected another case.
     NEED = "need"  # A dependency ended in a state other than the required one.
     REQUESTED = "requested"  # A user skipped it.
-    REMOVED = "removed"  # A revision removed it from its run.
 
 
 S, M = TaskState, TaskTransition

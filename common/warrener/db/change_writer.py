@@ -225,7 +225,7 @@ _RUN_CHANGES = (
     *_CONCURRENCY_COLUMNS,
 )
 _REVISION_COLUMNS = ("digest", "params", "priority", "groups", "max_parallel")
-"""Columns that are written only when a run has been revised."""
+"""Columns that are written only if `RunRow.revised` is set."""
 _get_run_change_values = attrgetter("id", *_RUN_CHANGES)
 _get_revision_values = attrgetter(*_REVISION_COLUMNS)
 _NO_REVISION = (None,) * len(_REVISION_COLUMNS)
@@ -248,7 +248,7 @@ _RUN_EDITS = (
             ("paused_at",),
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
-            ("force", "trigger_chain", "target", "submitted_by"),
+            ("force", "trigger_chain", "target", "submitted_by", "continues"),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,
@@ -403,8 +403,6 @@ _TASK_EDITS = (
             _SPEC_COLUMNS,
         ),
     ),
-    _TableWriteSpec("tasks.removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
-    _build_insert_edit("tasks.revised_needs", needs, _get_edge_values, upsert=True),
     _build_insert_edit("tasks.groupings", task_groupings, upsert=True),
 )
 

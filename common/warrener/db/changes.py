@@ -49,8 +49,6 @@ class TaskChanges:
     new: Sequence[TaskRow] = ()
     updated: Sequence[ConditionalTaskUpdate] = ()
     new_needs: list[DependencyEdge] = field(default_factory=list)
-    revised_needs: list[DependencyEdge] = field(default_factory=list)  # Added or changed by a revision.
-    removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # Removed by a revision.
     groupings: Sequence[TaskGroupingRow] = ()  # Only for large runs.
 
 

@@ -384,7 +384,7 @@ tasks = Table(
     Column("workflow", Text, nullable=False),
     Column("spec", Text, nullable=False),
     Column("templated", Boolean, nullable=False),
-    Column("policy", Text, nullable=False),  # A `TaskPolicy`, as JSON. Only a revision of the run changes it.
+    Column("policy", Text, nullable=False),  # A `TaskPolicy`, as JSON.
     # The task's groups, as a JSON list. They are copied from the policy, so that queries can select tasks by group.
     Column("groups", Text, nullable=False, server_default=text("'[]'")),
     Column("priority", SmallInteger, nullable=False),

@@ -7,7 +7,7 @@ sources.py            finds the files that a run would read from the workflow's 
 job_inputs.py         resolves the complete inputs of a job, with command_words.py for the files that it names
 spec/                 the models for workflow and task fields, their defaults, and the JSON Schema for editors
 templates/            compiles and evaluates `{{ … }}` templates
-planning/             validates the task graph, and builds and revises the plan of a run
+planning/             validates the task graph, and builds the plan of a run
 scheduling_policy.py  the scheduling policy that administrators define
 targets_config.py     the targets and applications that administrators define
 worker_matching.py    matches the requirements of tasks against workers

@@ -24,6 +24,7 @@ from warrener.workflows.spec.params import ParamSpec
 from warrener_services.cli.options import open_client
 
 if TYPE_CHECKING:
+    from warrener.client.sync_client import Client
     from warrener.core.validation_messages import ValidationProblem
     from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -169,6 +170,14 @@ def read_params(declared: Mapping[str, ParamSpec], pairs: Sequence[str], file: P
         except InvalidWorkflowError as error:
             raise InvalidRequestError(error.problems[0]) from error
     return params
+
+
+def read_run_params(client: Client, run: str, pairs: Sequence[str]) -> dict[str, Json]:
+    """Parse new values for the parameters of a run. A parameter whose value is text stays text, such as `1.10`."""
+    current = client.get_params(run) if pairs else {}
+    texts = [pair for pair in pairs if isinstance(current.get(pair.partition("=")[0]), str) and "=" in pair]
+    others = parse_pairs("-p", [pair for pair in pairs if pair not in texts])
+    return others | dict(pair.split("=", 1) for pair in texts)
 
 
 def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:

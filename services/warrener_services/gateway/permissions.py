@@ -101,7 +101,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/runs/{run}/graph": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/timeline": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/resources": VIEW_OBJECT,
-    "GET /api/v1/runs/{run}/rescue": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/files/{path}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/file-pages": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/tasks": VIEW_OBJECT,
@@ -119,7 +118,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/runs/{run}/throttle": CHANGE_RUN,
     "POST /api/v1/runs/{run}/approve": CHANGE_RUN,
     "POST /api/v1/runs/{run}/change": CHANGE_RUN,
-    "POST /api/v1/runs/{run}/add": CHANGE_RUN,
     "POST /api/v1/runs/{run}/drive": CHANGE_RUN,
     # Workflows, schedules and code
     "GET /api/v1/workflows": VIEW_PROJECT,

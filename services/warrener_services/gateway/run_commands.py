@@ -32,10 +32,7 @@ _FIRST_POLL_S, _MAX_POLL_S = 0.02, 0.25
 """The initial and maximum polling intervals. A rejected command causes no event that could wake the gateway."""
 
 register_crash_points(
-    {
-        "gateway.command-stored": "a run command and its definition are committed; "
-        "neither the scheduler nor the caller has been notified"
-    }
+    {"gateway.command-stored": "a run command is committed; neither the scheduler nor the caller has been notified"}
 )
 
 

@@ -27,7 +27,7 @@ from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MES
 def check_image(environment: EnvironmentTaskOutput | None, site: SiteLayout, project: str) -> None:
     """Raise `TaskFailedError` unless an environment is an image that this site has pulled for a project. This blocks.
 
-    A submitter can supply the output of an env task, for example in a rescue file, and it names the program to run.
+    A submitter can supply the output of an env task, for example by skipping it, and it names the program to run.
     """
     if environment is None or environment.manager != "container":
         raise build_confinement_error("it has no image; add `container: IMAGE`")

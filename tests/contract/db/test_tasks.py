@@ -193,20 +193,6 @@ async def test_successors_and_dependencies_are_listed(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.list_successors([])) == []
 
 
-async def test_dependencies_of_revised_run_are_updated_and_removed(store: Store) -> None:
-    await insert_tasks(store, needs=[(RUN, 0, 1, None), (RUN, 0, 2, None), (RUN, 1, 2, None)])
-    await store.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                tasks=TaskChanges(
-                    removed_needs=[(RUN, 0, 2), (RUN, 1, 2)], revised_needs=[(RUN, 0, 1, ON_FAILED), (RUN, 3, 1, None)]
-                )
-            )
-        )
-    )
-    assert sorted(await store.read(lambda tx: tx.tasks.list_run_needs(RUN))) == [(0, 1, ON_FAILED), (3, 1, None)]
-
-
 async def test_display_lists_failed_tasks_first_and_only_failed_items(store: Store) -> None:
     plain = [make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)]
     items = [make_task_row(RUN, 50 + n, parent=0, state=state) for n, state in enumerate(TaskState)]

@@ -116,7 +116,7 @@ async def test_oversized_body_is_rejected_with_or_without_chunking(raw: httpx.As
 
 async def test_oversized_rerun_definition_has_specific_error(client: AsyncClient) -> None:
     tasks = {"a": {"argv": ["echo", "x" * 1024 * 1024]}}
-    with pytest.raises(InvalidRequestError, match=r"the new definition .* is larger than 1024 KiB; .* --rescue"):
+    with pytest.raises(InvalidRequestError, match=r"the definition .* is larger than 1024 KiB; .* submit"):
         await client.rerun("d1zpmjh0g7qbnmez", workflow={"workflow": "w", "tasks": tasks})
 
 

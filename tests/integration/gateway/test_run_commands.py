@@ -21,10 +21,7 @@ from warrener.core.errors import ConflictError, GatewayUnavailableError, Invalid
 from warrener.db.base import Store
 from warrener.db.changes import BrokerMessageChanges, ChangeSet
 from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.plan import RunAttributes
 from warrener_services.cli.__main__ import app
-from warrener_services.gateway.rescue_files import compute_task_digests
 
 
 async def test_thousand_runs_are_cancelled_in_one_request(client: AsyncClient, store: Store) -> None:
@@ -171,55 +168,25 @@ async def test_run_command_is_validated_and_stored_with_actor_and_reason(client:
         await client.pause(run)
 
 
-async def test_revisions_in_quick_succession_build_on_each_other(client: AsyncClient, store: Store) -> None:
-    task = {"call": {"function": "demo.f", "args": {"x": "{{ params.a + params.b }}"}}}
-    workflow = {"workflow": "w", "params": {"a": 1, "b": 1}, "tasks": {"first": task}}
-    run = (await client.submit(workflow)).id
-    await set_run_state(store, run, "running")
-    with pytest.raises(ConflictError, match="nothing to change"):
-        await client.change(run)
-    await client.change(run, params={"a": 2})
-    await client.change(run, params={"b": 3})
-    await client.add(run, {"tasks": {"second": task}})
-    await client.add(run, {"tasks": {"third": task}})
-    *_, newest = [
-        json.loads(row.detail or "") for row in await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
-    ]
-    text = await store.read(lambda tx: tx.runs.get_definition(newest["digest"]))
-    assert [*json.loads(text or "")["tasks"]] == ["first", "second", "third"]
-    changed = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
-    assert json.loads(changed[1].detail or "")["params"] == {"a": 2, "b": 3}
-
-
-async def test_rerun_with_revised_workflow_rejects_unknown_task(client: AsyncClient, store: Store) -> None:
-    run = (await client.submit(WORKFLOW)).id
-    await set_run_state(store, run, "failed")
-    with pytest.raises(NotFoundError, match="has no task 'plto'"):
-        await client.rerun(run, tasks=["plto"], workflow=WORKFLOW)
-
-
-async def test_rescue_and_rerun_with_workflow_keep_generated_tasks(client: AsyncClient, store: Store) -> None:
-    task = {"call": {"function": "demo.f"}}
-    workflow = {"workflow": "w", "tasks": {"a": {**task, "generates_tasks": True}}}
-    digest = compute_task_digests(WorkflowDefinition.parse(workflow).plan({}, run=RunAttributes("r", "me")))["a"]
-    rescue = {"workflow": "w", "tasks": {"a": {"digest": digest, "output": {"tasks": {"x": task}}}}}
-    run = (await client.submit(workflow, rescue=rescue)).id
-    await set_run_state(store, run, "failed")
-    await client.rerun(run, workflow=workflow)
-    await client.submit_many(workflow, [RunRequest(rescue=rescue), RunRequest()], owner="ada")
-    commands = await store.read(lambda tx: tx.commands.list_pending(range(16), 9))
-    alone, rerun, among_others = (json.loads(command.detail or "") for command in commands)
-    text = await store.read(lambda tx: tx.runs.get_definition(rerun["digest"]))
-    assert [*json.loads(text or "")["tasks"]] == ["a", "x"]
-    assert ([*alone["done"]], [*among_others["done"]]) == (["a"], [])
-
-
-async def test_run_with_oversized_definition_cannot_be_changed(client: AsyncClient, store: Store) -> None:
-    args = {f"w{n}": "x" * 100_000 for n in range(11)}
-    run = (await client.submit({**WORKFLOW, "params": {**WORKFLOW["params"], **args}})).id  # type: ignore[dict-item]
-    await set_run_state(store, run, "running")
-    with pytest.raises(ConflictError, match=r"too large to change: .*limit: 1,000,000"):
-        await client.change(run, priority=3)
+async def test_linked_run_keeps_the_settings_and_the_declared_parameters(client: AsyncClient, store: Store) -> None:
+    workflow = {"workflow": "w", "params": {"a": 1, "b": 1, "c": 1}, "tasks": {"t": {"shell": "true"}}}
+    old = (await client.submit(workflow, {"a": 2, "c": 2}, owner="ada", priority=7, max_parallel=3)).id
+    with pytest.raises(ConflictError, match="has not finished"):
+        await client.rerun(old, params={"b": 3})
+    await set_run_state(store, old, "failed")
+    with pytest.raises(ConflictError, match="cannot also select"):
+        await client.rerun(old, ["t"], params={"b": 3})
+    with pytest.raises(InvalidWorkflowError, match="the name must match"):
+        await client.rerun(old, workflow=workflow | {"workflow": "other"})
+    linked = await client.rerun(old, workflow=workflow | {"params": {"a": 1, "b": 1}}, params={"b": 3})
+    new = await client.get_status(linked.id)
+    assert (new.continues, new.params, new.owner, new.priority, new.max_parallel) == (
+        old,
+        {"a": 2, "b": 3},
+        "ada",
+        7,
+        3,
+    )
 
 
 async def test_skip_output_has_same_size_limit_as_worker_output(client: AsyncClient, store: Store) -> None:
@@ -235,10 +202,10 @@ async def test_rejected_approval_cannot_have_answer(client: AsyncClient, store: 
         await client.approve(run, "plot", {"limit": 3}, rejected=True)
 
 
-async def test_revision_is_checked_against_the_target_of_its_run(client: AsyncClient, store: Store) -> None:
+async def test_linked_run_is_checked_against_the_target_of_its_run(client: AsyncClient, store: Store) -> None:
     await client.apply({"targets": {"local": {"max": {"cpus": 2}}, "big": {"max": {"cpus": 8}}}})
     run = (await client.submit({"workflow": "w", "tasks": {"a": {"shell": "true"}}}, target="big")).id
-    await set_run_state(store, run, "running")
-    await client.add(run, {"tasks": {"b": {"shell": "true", "resources": {"cpus": 8}}}})
+    await set_run_state(store, run, "failed")
+    await client.rerun(run, workflow={"workflow": "w", "tasks": {"b": {"shell": "true", "resources": {"cpus": 8}}}})
     with pytest.raises(InvalidWorkflowError, match="big"):
-        await client.add(run, {"tasks": {"c": {"shell": "true", "resources": {"cpus": 9}}}})
+        await client.rerun(run, workflow={"workflow": "w", "tasks": {"c": {"shell": "true", "resources": {"cpus": 9}}}})

@@ -46,7 +46,7 @@ _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL"""
 _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
     (SELECT count(*) FROM versions v WHERE v.run = t.run AND v.task = t.name) FROM tasks t JOIN runs r ON r.id = t.run
-    WHERE json_valid(spec) AND spec -> '$.data.produces' NOT NULL AND r.key NOT LIKE '%rescued'"""
+    WHERE json_valid(spec) AND spec -> '$.data.produces' NOT NULL"""
 
 
 class EventInvariantChecker:

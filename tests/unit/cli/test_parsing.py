@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
 import os
 from datetime import UTC, datetime
 from pathlib import Path
@@ -77,13 +76,6 @@ def test_params_file_must_exist_and_contain_mapping(tmp_path: Path) -> None:
 def test_directory_is_rejected_as_workflow_file(tmp_path: Path) -> None:
     with pytest.raises(InvalidWorkflowError, match="is a directory"):
         read_definition(str(tmp_path))
-
-
-@pytest.mark.parametrize("output", ["a\x85b \u2028 c", "\x7f", {"k" * 2_000: 1}, json.loads("[" * 70 + "]" * 70)])
-def test_rescue_file_round_trips_unusual_outputs(tmp_path: Path, output: object) -> None:
-    file = tmp_path / "done"
-    file.write_text(json.dumps({"output": output}, indent=1, ensure_ascii=False), encoding="utf-8")
-    assert read_mapping(str(file), is_json=True) == {"output": output}
 
 
 def test_stdin_is_decoded_like_file(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -200,8 +200,7 @@ def finish_all(harness: EventsHarness, **built: str) -> list[str]:
     return sorted(job.task_name for job in jobs)
 
 
-@pytest.mark.parametrize("is_revised", [False, True])
-def test_cancelled_rebuild_does_not_discard_finished_jobs(harness: EventsHarness, *, is_revised: bool) -> None:
+def test_cancelled_rebuild_does_not_discard_finished_jobs(harness: EventsHarness) -> None:
     tasks = {"done": JOB, "each": JOB | {"for_each": [0, 1]}}
     run = harness.start_run(tasks)
     finish(harness, "env", output=BUILT)
@@ -211,25 +210,8 @@ def test_cancelled_rebuild_does_not_discard_finished_jobs(harness: EventsHarness
     harness.send_command(run, "cancel")
     finish(harness, "env", cause="cancelled")
     assert harness.get_run(run).state == "cancelled"
-    revised = {"workflow": "w", "tasks": tasks | {"each": tasks["each"] | {"pip": []}}}
-    harness.client.rerun(run, workflow=revised if is_revised else None)
-    assert finish_all(harness) == ["each[0]"] * is_revised + ["each[1]"]
-    assert harness.get_run(run).state == "succeeded"
-
-
-@pytest.mark.parametrize("fields", [{}, {"when": "params.v > 0"}, {"for_each": [0]}])
-def test_unstarted_jobs_get_the_software_of_a_changed_parameter(harness: EventsHarness, fields: dict[str, Any]) -> None:
-    job = JOB | {"pip": ["six=={{ params.v }}"], **fields}
-    run = harness.start_run({"a": job, "slow": call(), "b": job | {"needs": ["slow"]}}, top={"params": {"v": 1}})
-    finish(harness, "env", output=BUILT)
-    harness.send_command(run, "change", params={"v": 2})
-    assert "still uses" in harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1].problem
-    finish(harness, "job")
-    harness.send_command(run, "change", params={"v": 2})
-    finish(harness, "call")
-    (build,) = finish(harness, "env", output=BUILT | {"path": "/second"})
-    assert build.body == {"pip": {"packages": ["six==2"]}}
-    assert [(job.task_name[0], job.body["environment"]["path"]) for job in finish(harness, "job")] == [("b", "/second")]
+    harness.client.rerun(run)
+    assert finish_all(harness) == ["each[1]"]
     assert harness.get_run(run).state == "succeeded"
 
 

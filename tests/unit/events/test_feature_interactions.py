@@ -28,24 +28,6 @@ def args(events_harness: EventsHarness) -> list[Any]:
 
 
 @TASK_OR_ITEM
-@pytest.mark.parametrize("earlier", [1, 2])
-def test_change_applies_to_waiting_task_without_losing_events(
-    events_harness: EventsHarness, more: Any, key: str, earlier: int
-) -> None:
-    awaits = {"event": "x", "key": key, "first": 2, "match": "event >= 0"}
-    task = call(awaits=awaits, args={"n": "{{ params.n }}", "got": "{{ awaited[0] }}"}, **more)
-    run = events_harness.start_run({"a": task}, top={"params": {"n": 1}})
-    events_harness.send_command(run, "pause")
-    for n in range(earlier):
-        events_harness.client.signal("x", n, key="k")
-    events_harness.advance_and_settle(hours=2)
-    events_harness.send_command(run, "change", params={"n": 2})
-    events_harness.client.signal("x", earlier, key="k")
-    events_harness.send_command(run, "resume")
-    assert args(events_harness) == [{"n": 2, "got": [0, 1]}]
-
-
-@TASK_OR_ITEM
 def test_change_keeps_wait_timeout_running_but_retry_restarts_it(
     events_harness: EventsHarness, more: Any, key: str
 ) -> None:

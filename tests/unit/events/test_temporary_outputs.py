@@ -19,12 +19,10 @@ from warrener.client.run_summary import summarize_run
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunChanges
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.planning.run_admission import build_definition_row
 
 pytestmark = pytest.mark.expensive
 
@@ -164,18 +162,6 @@ def test_rerunning_a_reader_recreates_its_input(
         harness.rerun("sort[B]")
         assert harness.complete() == ["align[B]", "sort[B]", "trim[B]"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
-
-
-def test_a_reader_that_a_revision_adds_gets_the_file(harness: Pipelines) -> None:
-    harness.begin(chain()).complete()
-    revised = {"workflow": "w", "directory": str(harness.project), "tasks": chain(peek=step(["mapped/B"], "peek"))}
-    definition = WorkflowDefinition.parse(revised)
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, harness.now)])))
-    )
-    harness.send_command(harness.last_run, "rerun", digest=definition.digest, params={})
-    assert harness.complete() == ["align[B]", "peek", "trim[B]"]
-    assert (harness.state, harness.list_files()) == ("succeeded", ["peek", *RESULTS])
 
 
 def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None:

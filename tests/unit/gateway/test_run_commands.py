@@ -22,8 +22,7 @@ from warrener.core.ids import RunId
 from warrener_services.gateway import run_commands
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
-from warrener_services.gateway.routes.run_commands import approve, check_and_submit_command, rerun, skip
-from warrener_services.gateway.routes.run_revisions import change
+from warrener_services.gateway.routes.run_commands import approve, change, check_and_submit_command, rerun, skip
 
 CHAIN = {"a": call(), "b": call(needs=["a"], timeout="1h")}
 
@@ -52,7 +51,7 @@ async def test_scheduler_rejection_is_returned_as_conflict_error(
         rerun(run, RerunRequest(tasks=["a"]), gateway),
         skip(run, SkipTaskRequest(task="a"), gateway),
         approve(run, ApprovalRequest(task="b"), gateway),
-        change(run, ChangeRunRequest(task="a", fields={"timeout": 5}), gateway),
+        change(run, ChangeRunRequest(task="a", priority=5), gateway),
     )
     assert {type(result) for result in results} == {ConflictError}
     problems = [entry.problem for entry in status(harness, run).audit_log]
@@ -114,12 +113,10 @@ async def test_stored_command_is_reported_as_pending_if_store_becomes_unavailabl
     assert (await check_and_submit_command(gateway, submit_run(harness, CHAIN), "pause", RunCommandRequest())).pending
 
 
-async def test_change_records_previous_values_and_claimed_name(
-    harness: SchedulerHarness, gateway: GatewayContext
-) -> None:
+async def test_change_records_the_claimed_name(harness: SchedulerHarness, gateway: GatewayContext) -> None:
     run = submit_run(harness, CHAIN)
-    request = ChangeRunRequest(task="b", fields={"timeout": "2h", "priority": 9}, name="root")
+    request = ChangeRunRequest(task="b", priority=9, name="root")
     await run_requests(harness, change(run, request, gateway))
     (done,) = status(harness, run).audit_log
     assert (done.actor, done.problem) == ("token (claims to be 'root')", None)
-    assert done.detail["was"]["fields"] == {"timeout": "1h", "priority": None}
+    assert [harness.get_task(run, n).priority for n in range(2)] == [4, 9]

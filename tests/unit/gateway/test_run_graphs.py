@@ -10,14 +10,12 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.api.run_graphs import RunGraphView, RunTimelineView
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.queries.run_graphs import RunGraphQueries
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.task_groups import group_tasks
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.run_graphs import TimelineRequest, get_graph, get_timeline
 from warrener_services.gateway.routes.tasks import ListTasksRequest, list_tasks
@@ -194,21 +192,6 @@ async def test_generated_tasks_and_sub_workflows_appear_in_the_graph(
     assert [(group.kind, group.size) for group in graph.groups] == [("call", 1), ("workflow", 1), ("call", 1)]
     assert [(edge.upstream, edge.downstream) for edge in graph.edges] == [("plan", graph.groups[2].name)]
     assert [bar[0] for bar in _list_bars(timeline, "inner")] == ["running"]
-
-
-async def test_graph_shows_a_task_that_was_added_and_removed_between_two_requests(
-    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
-) -> None:
-    run = submit_run(harness, {"a": call()})
-    await _read(harness, gateway, run)
-    original = harness.get_run(run).digest
-    revised = WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": call(), "b": call(needs=["a"])}})
-    changes = ChangeSet(runs=RunChanges(definitions=[build_definition_row(revised, harness.now)]))
-    harness.transact(lambda tx: tx.write(changes))
-    for digest in (revised.digest, original):
-        _command(harness, run, "change", digest=digest)
-    graph, _ = await _read(harness, gateway, run)
-    assert [(group.name, group.state) for group in graph.groups][1:] == [("b", "skipped")]
 
 
 async def test_declared_groups_are_counted_and_listed(harness: SchedulerHarness, gateway: GatewayContext) -> None:

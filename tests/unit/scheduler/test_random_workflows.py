@@ -98,9 +98,7 @@ class RandomRun:
         if what == "skip" or (what == "rerun" and self._rng.random() < 0.6):
             self.send_command(run, what, tasks=[name], cancel=True, succeeded=self._rng.random() < 0.5)
         elif what == "change":
-            new = self._rng.choice([{"params": {"p": len(self.history) + 1}}, {"priority": self._rng.randrange(10)}])
-            digest = self._harness.get_run(run).digest
-            self.send_command(run, what, digest=digest, was={"digest": digest}, **new)
+            self.send_command(run, what, priority=self._rng.randrange(10))
         else:
             self.send_command(run, what)
 

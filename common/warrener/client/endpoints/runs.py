@@ -93,7 +93,6 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         logical_time: datetime | None = None,
         tags: Sequence[str] = (),
         note: str = "",
-        rescue: Mapping[str, Json] | None = None,
         force: bool = False,
         **extra: Any,
     ) -> RunHandle:
@@ -111,7 +110,6 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             logical_time: The point in time that the run is about, such as the day whose data it processes.
             tags: Tags by which `list_runs` can find the run.
             note: A free-text note for users.
-            rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
             force: Whether to run every task even if its result is cached. The new results replace the cached ones.
             **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `max_parallel`,
                 `target`, `not_before` and `expires`.
@@ -130,7 +128,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             traced = await self._trace(workflow, lambda _: as_dict("params", params), extra.get("project"), upload=True)
             workflow, params = traced.definition.definition, traced.params
         run_request = build_run_request(
-            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue,
+            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note,
             force=force, **extra,
         )  # fmt: skip
         run = await self._submit_run(serialize_definition(workflow), owner or self._run_owner, run_request)
@@ -220,15 +218,6 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """Return the outputs of a run's succeeded tasks, by task name."""
         return await self._get(dict[str, Json], build_path("runs", run, "outputs"))
 
-    async def get_rescue_file(self, run: str) -> dict[str, Json]:
-        """Return a run's rescue file, which lists its completed work. Pass it to `submit` as `rescue`.
-
-        Raises:
-            NotFoundError: If there is no such run.
-            ConflictError: If a rescue file cannot be created for the run.
-        """
-        return await self._get(dict[str, Json], build_path("runs", run, "rescue"))
-
     async def cancel(self, run: str, *, reason: str = "") -> RunView:
         """Request the cancellation of a run. The `reason` is shown on its cancelled tasks.
 
@@ -285,6 +274,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         cancel: bool = False,
         fresh_items: bool = False,
         workflow: WorkflowSource | None = None,
+        params: Mapping[str, Json] | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
         """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
@@ -293,13 +283,17 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         only stored so far, the response's `pending` field explains why. In both cases, a later `wait` waits for the new
         result of the run.
 
+        With `workflow` or `params`, the run must have finished, and stays as it is. A new, linked run continues it, and
+        the response describes that run.
+
         Args:
             run: The ID of the run.
             tasks: The names of the tasks. The default is all failed and cancelled tasks.
             skip_downstream: Whether to rerun only these tasks, and not the tasks that depend on them.
             cancel: Whether to cancel the current attempts of these tasks first.
             fresh_items: Whether maps among these tasks determine their items again.
-            workflow: A corrected definition. The tasks that it changes are also run again.
+            workflow: An edited definition for a linked run.
+            params: New values for some parameters of a linked run. The others keep their values.
             reason: The reason to record in the run's audit log.
 
         Raises:
@@ -307,7 +301,14 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         if workflow is not None and is_python_workflow(workflow):
             current = await self.get_status(run, max_tasks=0)
-            run, (workflow, _) = current.id, await self._prepare_python_run(workflow, current.params, current.project)
+            given = as_dict("params", params)
+            traced = await self._trace(
+                workflow,
+                lambda declared: {name: value for name, value in current.params.items() if name in declared} | given,
+                current.project,
+                upload=True,
+            )
+            run, workflow, params = current.id, traced.definition.definition, traced.params
         return await self._send_command(
             "rerun",
             run,
@@ -317,6 +318,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             cancel=cancel,
             fresh_items=fresh_items,
             workflow=None if workflow is None else load_definition(workflow),
+            params=as_dict("params", params),
         )
 
     async def change(
@@ -326,22 +328,19 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         params: Mapping[str, Json] | None = None,
         priority: int | None = None,
         task: str | None = None,
-        fields: Mapping[str, Json] | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
-        """Change a run's parameters or priority, or a task's fields. Only tasks that have not started are affected.
+        """Change the priority of a run or a task, or the parameters of a run that is still queued.
 
         Args:
             run: The ID of the run.
-            params: New values for some of the parameters.
+            params: New values for some parameters of a queued run. For a run that has started, use `rerun`.
             priority: A new priority from 0 to 9.
-            task: The name of the task whose fields are changed.
-            fields: The task's new fields. A value of `None` removes a field.
+            task: The name of the only task whose priority changes.
             reason: The reason to record in the run's audit log.
 
         Raises:
-            InvalidWorkflowError: If the changes are invalid for this workflow.
-            ConflictError: If the run has finished.
+            ConflictError: If the run's state, its workflow or the scheduling policy does not allow the change.
         """
         return await self._send_command(
             "change",
@@ -350,17 +349,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             params=as_dict("params", params),
             priority=priority,
             task=task,
-            fields=as_dict("fields", fields),
         )
-
-    async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> RunCommandResponse:
-        """Add the tasks of a definition to a run. The new tasks may depend on the run's existing tasks.
-
-        Raises:
-            InvalidWorkflowError: If the new tasks are invalid.
-            ConflictError: If the run's state does not allow adding tasks.
-        """
-        return await self._send_command("add", run, reason, workflow=dict(workflow))
 
     async def drive(
         self,

@@ -155,7 +155,7 @@ class RunGraphQueries(BaseQueries):
     def get_cache_version(self, run: RunId) -> Hashable:
         """Return a value that changes whenever a run may have changed in a way that its row does not show.
 
-        After a backup has been restored, change numbers can be reused. Commands can revise a run and then return it to
+        After a backup has been restored, change numbers can be reused. Commands can change a run and then return it to
         its old definition, with additional tasks. A driver adds tasks without changing the definition.
         """
         return tuple(self._connection.execute(_SELECT_CACHE_VERSION, {"run": run}).one())

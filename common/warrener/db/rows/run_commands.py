@@ -10,7 +10,7 @@ from warrener.core.ids import RunId
 from warrener.db.rows.runs import RunRow
 
 CommandAction = Literal[
-    "cancel", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
+    "cancel", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change",
     "throttle", "drive", "release", "rekey", "admit",
 ]  # fmt: skip
 """The action of a run command. Only schedulers issue `halt`, `release`, `rekey` and `admit`."""

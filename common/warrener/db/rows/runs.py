@@ -118,6 +118,8 @@ class RunRow:
     """The name of the target for the jobs that do not name one. `None` stands for `local`."""
     submitted_by: str | None = None
     """The administrator or the service account that submitted the run on behalf of its owner."""
+    continues: RunId | None = None
+    """For a linked run, the earlier run that it continues with another definition or other parameters."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

@@ -16,5 +16,5 @@ job_templates.py            renders the templates of a job, whose commands can r
 task_results.py             loads the results of upstream tasks for templates
 target_settings.py          applies a target's defaults and limits to a job
 run_admission.py            turns a submission into a run, and enforces quotas and `concurrency`
-revision.py                 adds or changes tasks in the definition of an existing run
+generated_tasks.py          adds the tasks that a task has generated to the definition of its run
 """

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _NO_TASKS: Mapping[TaskRef, TaskRow] = {}
 _NO_MAPS: Mapping[TaskRef, MapTaskRow] = {}
 _MAX_MAP_OUTPUT_BYTES = 4 * MAX_SPEC_BYTES
-"""The maximum size of a map output restored from a rescue file. It allows for commas and escapes around the items."""
+"""The maximum size of a map's output in its own row. It allows for commas and escapes around the items."""
 _INLINE_RESULTS_BYTES = MAX_SPEC_BYTES // 4
 """How much of the upstream results a function job gets in its dispatch. Its worker downloads the others."""
 _MIN_STORED_BYTES = 200

@@ -2,7 +2,7 @@
 
 Moving tasks into a sub-workflow must not change the settings that apply to them. The scheduler therefore starts a child
 run from a definition that already contains the settings inherited from the calling task and the enclosing workflow.
-Everything that later reads that definition, such as generated tasks, revisions and nested sub-workflows, sees these
+Everything that later reads that definition, such as generated tasks and nested sub-workflows, sees these
 settings without knowing where they came from.
 
 Most settings become `defaults` of the sub-workflow, which its own defaults and tasks can override. The constraints that

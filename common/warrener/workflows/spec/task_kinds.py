@@ -782,7 +782,7 @@ class SubWorkflowSpec(TaskKindSpec):
     name: str = Field(min_length=1, max_length=64)
     params: dict[str, Json] = Field(default_factory=dict)
     digest: str = ""
-    """The sub-workflow's digest. It is included so that the task's spec changes when the sub-workflow is revised."""
+    """The sub-workflow's digest. It is included so that the task's spec changes when the sub-workflow is edited."""
     software: dict[str, Json] = Field(default={})
     """The software that it inherits from `defaults`, which is included for the same reason."""
 

@@ -1,12 +1,11 @@
-"""`warrener rerun`: run tasks of an existing run again, or write a rescue file."""
+"""`warrener rerun`: run tasks of an existing run again, or continue it in a linked run."""
 
 from __future__ import annotations
 
-import json
-import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -27,7 +26,11 @@ if TYPE_CHECKING:
     from warrener.api.runs import RunCommandResponse
     from warrener.client.sync_client import Client
     from warrener.core.json_utils import Json
+    from warrener.workflows.spec.params import ParamSpec
 
+
+_Edit = tuple[dict[str, Any], dict[str, Any]]
+"""The definition of a linked run, and the parameters that are set for it."""
 
 _MAX_CONCURRENT_COMMANDS = 16
 
@@ -36,14 +39,8 @@ _RERUN_EPILOG = """
   warrener rerun k7f2 --watch            # failed and cancelled tasks
   warrener rerun k7f2 --from clean       # clean and all tasks downstream
   warrener rerun k7f2 --only report      # this task only
-  warrener rerun k7f2 --with plots.yaml  # failed and changed tasks
-
-[bold]To continue in a new run, for example in another installation[/bold]
-  warrener rerun k7f2 --rescue-to plots.rescue
-  warrener submit plots.yaml --rescue plots.rescue
-
-The new run skips the completed tasks, unless they or their dependencies have changed. It does not get the files in \
-the old run's directory; if it needs them, use --with instead.
+  warrener rerun k7f2 --with plots.yaml  # a linked run of the edited file
+  warrener rerun k7f2 -p year=2014       # a linked run with another value
 """
 
 
@@ -61,16 +58,14 @@ def rerun(
     ] = False,
     workflow_file: Annotated[
         str | None,
-        typer.Option(
-            "--with", metavar="FILE", help="Switch to this edited workflow, and also rerun the changed tasks."
-        ),
+        typer.Option("--with", metavar="FILE", help="Start a linked run of this edited workflow."),
+    ] = None,
+    param: Annotated[
+        list[str] | None,
+        typer.Option("--param", "-p", metavar="NAME=VALUE", help="Start a linked run with this value. Repeatable."),
     ] = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,
-    rescue_to: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", help="Only write a rescue file (- for stdout), to continue in a new run."),
-    ] = None,
     reason: RunReasonOption = "",
     watch: WatchOption = False,
     as_json: JsonOption = False,
@@ -79,10 +74,9 @@ def rerun(
 
     Without --from or --only, the failed and cancelled tasks run again, and succeeded tasks keep their results.
 
-    The run may still be active. Its workflow stays the same unless you use --with.
+    The run may still be active. With --with or -p, it must have finished, and a new, linked run continues it.
     """
-    from warrener.client.requests import is_python_workflow
-    from warrener_services.cli.input_parsing import read_and_upload
+    from warrener_services.cli.input_parsing import read_run_params
 
     if from_ and only:
         raise InvalidRequestError("use only one of --from and --only")
@@ -90,29 +84,26 @@ def rerun(
         raise InvalidRequestError("--dir and --env require --with FILE; otherwise the run keeps its code and values")
     if watch and len(set(runs)) > 1:
         raise InvalidRequestError("--watch follows one run; name only one, or use `warrener runs` to list them")
-    if rescue_to is not None:
-        if any((runs[1:], from_, only, cancel, fresh_items, workflow_file is not None, reason, watch)):
-            raise InvalidRequestError("--rescue-to only writes the file of one run, and takes no other options")
-        with open_client() as client:
-            write_rescue_file(client, runs[0], rescue_to)
-        return
-    is_python = workflow_file is not None and is_python_workflow(workflow_file)
-    if is_python and (code_dir or env):
-        raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
-    workflow = (
-        None if workflow_file is None or is_python else read_and_upload(workflow_file, code_dir, env, runs).definition
-    )
-    traced = _trace_for_runs(workflow_file, runs) if workflow_file and is_python else {}
+    pairs = param or []
+    edits = {} if workflow_file is None else _read_for_runs(workflow_file, code_dir, env, runs, pairs)
 
     def send(client: Client, run: str) -> RunCommandResponse:
+        workflow, params = edits.get(run) or (None, read_run_params(client, run, pairs))
         return client.rerun(
             run,
             from_ or only or (),
             skip_downstream=bool(only),
             cancel=cancel,
             fresh_items=fresh_items,
-            workflow=traced.get(run, workflow),
+            workflow=workflow,
+            params=params,
             reason=reason,
+        )
+
+    def describe(run: RunCommandResponse) -> str:
+        is_linked = workflow_file is not None or pairs
+        return (
+            f"Started run {run.id}, which continues {run.continues}." if is_linked else f"Rerunning tasks of {run.id}."
         )
 
     if watch:
@@ -121,7 +112,7 @@ def rerun(
         with open_client() as client:
             sent_at = now()
             run = send(client, runs[0])
-            print_stderr(run.pending or f"Rerunning tasks of {run.id}.")
+            print_stderr(run.pending or describe(run))
             raise typer.Exit(watch_run(client, run.id, as_json=as_json, output_since=sent_at))
     accepted, problems = _send_concurrently(send, runs)
     for problem in problems:
@@ -130,23 +121,42 @@ def rerun(
         print_json(accepted)
     else:
         for run in accepted:
-            print_line(run.pending or f"Rerunning tasks of {run.id}. To follow it: warrener status {run.id} --watch")
+            print_line(run.pending or f"{describe(run)} To follow it: warrener status {run.id} --watch")
     raise typer.Exit(2 if problems else 0)
 
 
-def _trace_for_runs(file: str, runs: Sequence[str]) -> dict[str, dict[str, Json]]:
-    """Trace a Python workflow with the parameters of each run, upload its code, and return the definitions by run."""
-    from warrener.client.workflow_files import load_workflow_file, split_workflow_name
+def _read_for_runs(
+    file: str, code_dir: Path | None, env: str | None, runs: Sequence[str], pairs: Sequence[str]
+) -> dict[str, _Edit]:
+    """Read an edited workflow and the parameters in `pairs`, and upload its code. The keys are the runs."""
+    from warrener.client.requests import is_python_workflow
+    from warrener_services.cli.input_parsing import read_and_upload, read_params
 
-    (path, name), definitions = split_workflow_name(file), {}
+    if not is_python_workflow(file):
+        edited = read_and_upload(file, code_dir, env, runs)
+        return dict.fromkeys(runs, (edited.definition, read_params(edited.params, pairs, None)))
+    if code_dir or env:
+        raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
+    return _trace_for_runs(file, runs, pairs)
+
+
+def _trace_for_runs(file: str, runs: Sequence[str], pairs: Sequence[str]) -> dict[str, _Edit]:
+    """Trace a Python workflow with each run's parameters and `pairs`, and upload its code. The keys are the runs."""
+    from warrener.client.workflow_files import load_workflow_file, split_workflow_name
+    from warrener_services.cli.input_parsing import read_params
+
+    def read(earlier: Mapping[str, Json], declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
+        return {name: value for name, value in earlier.items() if name in declared} | read_params(declared, pairs, None)
+
+    (path, name), edits = split_workflow_name(file), {}
     with open_client() as client:
         for run in runs:
             current = client.get_status(run, max_tasks=0)
-            loaded = load_workflow_file(path, name or current.workflow, read_params=lambda _: current.params)  # noqa: B023
+            loaded = load_workflow_file(path, name or current.workflow, read_params=partial(read, current.params))
             if loaded.package is not None:
                 client.upload_package(loaded.package, project=current.project)
-            definitions[run] = loaded.definition.definition
-    return definitions
+            edits[run] = loaded.definition.definition, dict(loaded.params)
+    return edits
 
 
 def _send_concurrently(
@@ -170,20 +180,3 @@ def _send_concurrently(
         finally:
             pool.shutdown(cancel_futures=True)  # Send no further commands after Ctrl-C or an outage.
     return accepted, problems
-
-
-def write_rescue_file(client: Client, run: str, path: Path) -> None:
-    """Write a run's completed tasks to a file, or to stdout for `-`. Raise `InvalidRequestError` on failure."""
-    text = f"{json.dumps(client.get_rescue_file(run), indent=1, ensure_ascii=False)}\n"
-    if str(path) == "-":
-        sys.stdout.write(text)
-        return
-    try:
-        path.write_text(text, encoding="utf-8")
-    except OSError as error:
-        message = (
-            f"--rescue-to {path} cannot be written: {error.strerror}; "
-            f"use `warrener rerun {run} --rescue-to FILE` with another path"
-        )
-        raise InvalidRequestError(message) from error
-    print_stderr(f"To run the remaining tasks in a new run: warrener submit … --rescue {path}")

@@ -185,10 +185,10 @@ def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:
 _UPDATE_EPILOG = """
 [bold]Examples[/bold]
   warrener runs update k7f2 --priority 9
-  warrener runs update k7f2 -p year=2014
-  warrener runs update k7f2/plot --field timeout=2h
+  warrener runs update k7f2/plot --priority 9
+  warrener runs update k7f2 -p year=2014    # only while the run is queued
 
-Tasks that have started are not affected. To run them again with changes, use `warrener rerun RUN --with FILE`.
+The tasks of a run that has started never change. To continue it with changes, use `warrener rerun` with --with or -p.
 """
 
 
@@ -198,33 +198,23 @@ def update(
     task: TaskArgument = None,
     *,
     param: Annotated[
-        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter. Repeatable.")
+        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter of a queued run.")
     ] = None,
     priority: Annotated[int | None, typer.Option(min=0, max=9, help="Set the priority.")] = None,
-    field: Annotated[
-        list[str] | None,
-        typer.Option(metavar="NAME=VALUE", help="Set a field of the task to a YAML value. Repeatable."),
-    ] = None,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Change a run's parameters or priority, or the fields of one task."""
-    from warrener_services.cli.input_parsing import parse_pairs
+    """Change the priority of a run or a task, or the parameters of a queued run."""
+    from warrener_services.cli.input_parsing import read_run_params
 
-    params, fields = parse_pairs("--param", param or []), parse_pairs("--field", field or [])
     name, task = split_run_and_task(run, task)
-    if task is not None:
-        if params:
-            raise InvalidRequestError("--param applies to the whole run; omit the task")
-        if priority is not None:
-            fields, priority = {**fields, "priority": priority}, None
-    elif fields:
-        raise InvalidRequestError("--field applies to a task; specify RUN/TASK")
-    if not (params or fields or priority is not None):
-        raise InvalidRequestError("nothing to update; use --param, --priority or --field")
+    if task is not None and param:
+        raise InvalidRequestError("--param applies to the whole run; omit the task")
+    if not param and priority is None:
+        raise InvalidRequestError("nothing to update; use --priority or --param")
     send_run_command(
         lambda client: client.change(
-            name, params=params, priority=priority, task=task, fields=fields, reason=reason
+            name, params=read_run_params(client, name, param or []), priority=priority, task=task, reason=reason
         ), "Updated {}. The change applies to tasks and map items that start from now on.", as_json=as_json,
     )  # fmt: skip
 

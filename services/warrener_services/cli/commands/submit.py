@@ -15,7 +15,6 @@ import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener_services.cli.command_groups import command
-from warrener_services.cli.commands.rerun import write_rescue_file
 from warrener_services.cli.formatting.terminal import (
     OverloadRetryPrinter,
     print_json,
@@ -61,10 +60,6 @@ _SweepFileOption = Annotated[
     Path | None,
     typer.Option(metavar="ROWS", dir_okay=False, help="Submit one run per row of this .csv or .jsonl file."),
 ]
-_RescueToOption = Annotated[
-    Path | None,
-    typer.Option(metavar="FILE", dir_okay=False, help="With --watch: write a rescue file if the run does not succeed."),
-]
 _ExpiresOption = Annotated[
     str | None,
     typer.Option(metavar="WHEN", help="Cancel the run if no task has started by this time, or within this duration."),
@@ -106,12 +101,7 @@ def submit(
     expires: _ExpiresOption = None,
     tag: TagOption = None,
     note: NoteOption = "",
-    rescue: Annotated[
-        str | None,
-        typer.Option(metavar="FILE", help="Skip the completed tasks in this file from `warrener rerun --rescue-to`."),
-    ] = None,
     watch: WatchOption = False,
-    rescue_to: _RescueToOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Submit a new run to a running server.
@@ -121,7 +111,6 @@ def submit(
     from warrener_services.cli.input_parsing import (
         parse_datetime,
         parse_start_options,
-        read_mapping,
         read_workflow,
     )
 
@@ -138,14 +127,8 @@ def submit(
         "strict": strict,
         **parse_start_options(at, delay, expires),
     }
-    if rescue is not None:
-        options["rescue"] = read_mapping(rescue, f"--rescue {rescue}", is_json=True)
-    if rescue_to is not None and not watch:
-        raise InvalidRequestError(
-            "--rescue-to requires --watch; for an existing run, use `warrener rerun RUN --rescue-to FILE`"
-        )
     if param_file is None:
-        submit_loaded_workflow(workflow, watch=watch, rescue_to=rescue_to, as_json=as_json, owner=owner, **options)
+        submit_loaded_workflow(workflow, watch=watch, as_json=as_json, owner=owner, **options)
         return
     if watch:
         raise InvalidRequestError(
@@ -165,14 +148,12 @@ def submit_loaded_workflow(
     workflow: LoadedWorkflow,
     *,
     watch: bool = False,
-    rescue_to: Path | None = None,
     as_json: bool = False,
     **options: Any,
 ) -> None:
     """Submit a run and print its ID, or with `watch`, follow it and exit with a code that reflects its result.
 
-    If a watched run does not succeed, a rescue file is written to `rescue_to`. The remaining `options` are passed to
-    `Client.submit`.
+    The remaining `options` are passed to `Client.submit`.
     """
     from warrener.client.resuming import submit_workflow
 
@@ -185,14 +166,11 @@ def submit_loaded_workflow(
             note = run.note or ("" if run.new else "this key was submitted before: it is the same run")
             print_submitted_run(run.id, run.key, is_new=run.new, note=note, as_json=as_json)
             return
-        from warrener_services.cli.formatting.live_view import EXIT_RUN_FAILED, watch_run
+        from warrener_services.cli.formatting.live_view import watch_run
 
         if not as_json:
             print_line(f"{'Started' if run.new else 'Watching'} run {run.id} of {workflow.definition.name}.")
-        code = watch_run(client, run.id, as_json=as_json)
-        if code == EXIT_RUN_FAILED and rescue_to is not None:
-            write_rescue_file(client, run.id, rescue_to)
-        raise typer.Exit(code)
+        raise typer.Exit(watch_run(client, run.id, as_json=as_json))
 
 
 def print_schedule_hint(workflow: LoadedWorkflow) -> None:

@@ -188,12 +188,6 @@ _SKIP_EPILOG = """
   warrener tasks skip k7f2/thumbnails    # also skips its dependents
   warrener tasks skip k7f2/fetch --as succeeded --output '{"rows": 7}'
 """
-_ADD_EPILOG = """
-[bold]Example[/bold]
-  warrener tasks add k7f2 more.yaml
-
-Like a workflow, the file has `tasks` and optionally `workflows`. The new tasks can depend on the run's existing tasks.
-"""
 
 
 _DEFER_EPILOG = """
@@ -273,22 +267,6 @@ def approve(
         lambda client: client.approve(name, task, answers, rejected=reject, reason=reason),
         "{} continues. To follow it: warrener status {} --watch", as_json=as_json,
     )  # fmt: skip
-
-
-@tasks.command(epilog=_ADD_EPILOG)
-def add(
-    run: RunArgument,
-    file: Annotated[str, typer.Argument(metavar="FILE", help="A YAML file with tasks, or - for stdin.")],
-    *,
-    reason: RunReasonOption = "",
-    as_json: JsonOption = False,
-) -> None:
-    """Add tasks to an existing run."""
-    from warrener_services.cli.input_parsing import read_mapping
-
-    added = read_mapping(file)
-    message = "Added the tasks to {}. To follow it: warrener status {} --watch"
-    send_run_command(lambda client: client.add(run, added, reason=reason), message, as_json=as_json)
 
 
 @tasks.command(epilog=_DEFER_EPILOG)

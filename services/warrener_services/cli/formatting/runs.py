@@ -217,6 +217,8 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
         print_line(f"site     {run.site}")
     if run.parent is not None:
         print_line(f"parent   {run.parent}")
+    if run.continues is not None:
+        print_line(f"linked   continues run {run.continues}")
 
 
 def format_state_counts(view: RunDetailView | RunGraphView | TaskGroupView) -> str:

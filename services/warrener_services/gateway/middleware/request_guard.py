@@ -101,10 +101,6 @@ _NO_CSRF_TOKEN = "the page belongs to an earlier session, or the header X-CSRF-T
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
 _RESULTS_PATH = f"{API_PREFIX}/runs/results"
 _LONG_POLL_PATHS = (_RESULTS_PATH, f"{API_PREFIX}/runs/completions")
-_DEFINITION_PATHS = ("/rerun", "/change")
-_NEW_RUN_HINT = (
-    "continue in a new run instead: `warrener rerun RUN --rescue-to DONE`, then `warrener submit FILE --rescue DONE`"
-)
 _NO_JSON = "unsupported content type; send the body with Content-Type: application/json"
 
 
@@ -413,8 +409,8 @@ def _get_max_body_bytes(scope: Scope) -> int:
 
 def _build_too_large_error(scope: Scope, max_bytes: int) -> _RequestRejectedError:
     label, advice = "body", "submit in smaller batches, and use data staging instead of including data in the request"
-    if scope["path"].endswith(_DEFINITION_PATHS):
-        label, advice = "new definition for an existing run", _NEW_RUN_HINT
+    if scope["path"].endswith("/rerun"):
+        label, advice = "definition of the linked run", "start a new run instead, with `warrener submit FILE`"
     return _RequestRejectedError(413, "body too large", f"the {label} is larger than {max_bytes // 1024} KiB; {advice}")
 
 

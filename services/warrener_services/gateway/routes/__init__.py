@@ -20,10 +20,9 @@ _KIND_PREFIX = "kind:"
 
 ROUTE_MODULES = {
     "runs": r"archived-runs|runs(/[^/]+(/(params|outputs|dependencies|explanation|cancel))?)?$",
-    "run_commands": r"runs/[^/]+/(rerun|skip|throttle|approve)",
+    "run_commands": r"runs/[^/]+/(rerun|change|skip|throttle|approve|drive)",
     "run_files": r"runs/[^/]+/(files|file-pages)",
     "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",
-    "run_revisions": r"runs/[^/]+/(change|add|drive|rescue)",
     "tasks": r"runs/[^/]+/tasks",
     "task_logs": r"runs/[^/]+/tasks",
     "monitoring": r"tasks|stats|overview|queues|host-failures|dead-letters/reasons",

@@ -21,7 +21,6 @@ from warrener.core.task_kinds import is_environment_task
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import MAX_PROBLEMS, format_problems
 from warrener.db.rows.pools import PoolDirectory
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow, build_annotations
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener.events.workflow_links import list_run_windows
@@ -45,12 +44,6 @@ from warrener.workflows.targets_config import (
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_body
-from warrener_services.gateway.rescue_files import (
-    RescuePlan,
-    get_pinned_environments,
-    get_reusable_outputs,
-    plan_rescue,
-)
 
 _rng = SystemRandom()
 _yaml_definitions = TextCache[WorkflowDefinition](capacity_chars=1024 * 1024)
@@ -78,8 +71,6 @@ class ValidatedSubmission:
     definition: WorkflowDefinitionRow
     rows: Sequence[RunRow]
     annotations: Sequence[RunTagOrNoteRow] = ()
-    commands: Sequence[NewRunCommand] = ()
-    """The commands to store together with the new runs, such as a rescue."""
     limits: frozenset[LimitUse] = frozenset()
     """The limits that the submission's tasks use."""
     violations: Sequence[str] = ()
@@ -115,7 +106,6 @@ def parse_submission(
     planner = SubmissionPlanner(definition)
     rows: list[RunRow] = []
     annotations: list[RunTagOrNoteRow] = []
-    commands: list[NewRunCommand] = []
     problems: list[str] = []
     first_target = run_requests[0].target or files.default_target
     violations = format_problems(
@@ -146,16 +136,7 @@ def parse_submission(
             row.submitted_by = submitted_by
             rows.append(row)
             annotations += build_annotations(row.id, run_request.tags, run_request.note)
-            if run_request.rescue is None:
-                plan = planner.plan(row, run_request.params)
-            else:
-                definition, plan, done = _plan_rescue(
-                    definition, planner, row, run_request, is_single=len(run_requests) == 1
-                )
-                row.digest, row.final_task_count = definition.digest, definition.finally_count
-                row.paused_at = now  # Nothing may start until the completed tasks have been marked.
-                detail = {"done": done, "pinned": get_pinned_environments(plan, run_request.rescue, done)}
-                commands.append(NewRunCommand(row.id, "rescue", now, None, dump_json(detail)))
+            plan = planner.plan(row, run_request.params)
             if len(violations) <= MAX_PROBLEMS:
                 violations += [
                     prefix + violation for violation in _find_violations(plan, files, None if n else constrained_tasks)
@@ -173,7 +154,6 @@ def parse_submission(
         stored,
         rows,
         annotations,
-        commands,
         definition.limits,
         violations,
         constrained_tasks,
@@ -191,25 +171,6 @@ def _choose_target(name: str | None, files: TargetsAndSchedulingPolicy) -> str |
     if name not in known:
         raise InvalidWorkflowError([f"target: this server has no target '{name}'; it has {', '.join(sorted(known))}"])
     return None if name == LOCAL_TARGET else name
-
-
-def _plan_rescue(
-    definition: WorkflowDefinition, planner: SubmissionPlanner, row: RunRow, request: RunRequest, *, is_single: bool
-) -> RescuePlan:
-    """Plan a submitted run that skips the completed tasks listed in its rescue file.
-
-    The runs of a submission share one definition. Tasks that the earlier run generated are therefore added to it only
-    if the submission has a single run.
-    """
-    assert request.rescue is not None
-    if row.not_before is not None:
-        raise InvalidWorkflowError(
-            ["not_before: a run with a rescue file cannot be delayed; submit it when it should start"]
-        )
-    if is_single:
-        return plan_rescue(definition, request.rescue, lambda grown: SubmissionPlanner(grown).plan(row, request.params))
-    plan = planner.plan(row, request.params)
-    return RescuePlan(definition, plan, get_reusable_outputs(plan, request.rescue))
 
 
 def _find_violations(

@@ -21,7 +21,7 @@ from datetime import datetime, timedelta
 from warrener.api.runs import SubmitResponse, SubmittedRun
 from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, ScheduleChanges
+from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
@@ -137,14 +137,12 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
     annotations = [
         annotation for pending in batch for annotation in pending.submission.annotations if annotation.run in ids
     ]
-    commands = [command for pending in batch for command in pending.submission.commands if command.run in ids]
     occurrences = [
         occurrence for pending in batch for occurrence in pending.submission.occurrences if occurrence.run in ids
     ]
     definition_rows = [definitions[digest] for digest in sorted(definitions)]
     return responses, ChangeSet(
         runs=RunChanges(definitions=definition_rows, new=new, annotations=annotations),
-        commands=RunCommandChanges(new=commands),
         schedules=ScheduleChanges(occurrences=occurrences),
     )
 

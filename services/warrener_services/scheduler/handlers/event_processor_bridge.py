@@ -34,7 +34,7 @@ from warrener.scheduling.wait_state import CacheHit, TaskWaitState, parse_wait_s
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_from_cache, succeed_task
-from warrener_services.scheduler.lifecycle.started_task_revision import restore_queue_times
+from warrener_services.scheduler.lifecycle.priorities import restore_queue_times
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, get_block_condition
 from warrener_services.scheduler.tick.outbox import format_event_prefix

@@ -26,6 +26,7 @@ from warrener_services.scheduler.dispatch.circuits import handle_target_down, re
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
 from warrener_services.scheduler.handlers.token_verification import has_known_token, verify_attempt_token, was_granted
 from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, record_silence
+from warrener_services.scheduler.lifecycle.append import append_generated_tasks
 from warrener_services.scheduler.lifecycle.attempt_specs import (
     check_growth_limit,
     count_memory_retries,
@@ -37,7 +38,6 @@ from warrener_services.scheduler.lifecycle.deferral import defer_if_requested, h
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
 from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
 from warrener_services.scheduler.lifecycle.requeue import requeue
-from warrener_services.scheduler.lifecycle.revision import insert_generated_tasks
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
@@ -182,7 +182,7 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
         # Its generated tasks are not added, so it must not count as succeeded. A retry would then omit them.
         tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
-    if row.policy.generates_tasks and (problem := insert_generated_tasks(tick, row, output)):
+    if row.policy.generates_tasks and (problem := append_generated_tasks(tick, row, output)):
         fail_attempt(tick, row, FailureCause.ERROR, problem)
         return
     code = 0 if row.kind == TaskKind.JOB else report.exit_code

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from warrener.core.errors import FailureCause
+from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import dump_json, parse_json_object
@@ -34,12 +35,14 @@ from warrener.db.rows.run_commands import (
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow, has_active_child_run
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.workflows.planning.generated_tasks import has_tasks
+from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import list_switch_cases
 from warrener_services.scheduler.lifecycle import admission
+from warrener_services.scheduler.lifecycle.append import plan_run
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
-from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child
+from warrener_services.scheduler.lifecycle.child_runs import PARENT_RERUN_REASON, halt_child, resume_child
 from warrener_services.scheduler.lifecycle.drivers import find_driver, handle_drive
-from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.pausing import (
     end_pause,
@@ -49,28 +52,23 @@ from warrener_services.scheduler.lifecycle.pausing import (
     resume_run,
     start_pause,
 )
+from warrener_services.scheduler.lifecycle.priorities import get_max_priority, set_priority
 from warrener_services.scheduler.lifecycle.rerun import (
     InvalidStateError,
     RunGraph,
     add_parent_maps,
     load_run_graph,
     reject_active_tasks,
+    reject_generators,
     reject_removed_items,
     reopen_tasks,
     select_fresh_maps,
 )
-from warrener_services.scheduler.lifecycle.revision import (
-    apply_latest_specs,
-    build_generated_revision,
-    reject_large_run,
-    remove_outdated_tasks,
-    revise_run,
-    revise_unstarted,
-)
-from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
+from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results, request_halt
 from warrener_services.scheduler.lifecycle.site_pinning import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle.successors import approve_task, is_idle
 from warrener_services.scheduler.lifecycle.temporary_outputs import IRREPRODUCIBLE_FIELD
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -78,7 +76,7 @@ CANCEL_BATCH_SIZE = 1_000
 """The maximum number of a run's tasks that one tick loads and cancels, in addition to those already in memory."""
 _WITHDRAWN_MESSAGE = "the run was cancelled before it could resume"
 
-_TASK_REOPENING_ACTIONS = frozenset({"rerun", "skip", "change", "add"})
+_TASK_REOPENING_ACTIONS = frozenset({"rerun", "skip", "change"})
 """Commands that may reopen finished tasks. The results of the current tick must be propagated before they execute."""
 
 
@@ -194,13 +192,13 @@ def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 def _must_wait_for_commit(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Return whether a command must wait until this tick's new or reopened tasks of the run are committed."""
     if command.action == "cancel":
-        return run.id in tick.runs.revised_edges or run.id in tick.changes.workers.cleared_crash_counts
-    return run.id in tick.runs.revised_edges or run.id in tick.runs.expanded
+        return run.id in tick.runs.extended or run.id in tick.changes.workers.cleared_crash_counts
+    return run.id in tick.runs.extended or run.id in tick.runs.expanded
 
 
 def _needs_chunked_reopen(run: RunRow, command: RunCommand) -> bool:
     is_large = run.state in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS
-    return is_large and command.action in REOPENING_ACTIONS and "digest" not in json.loads(command.detail or "{}")
+    return is_large and command.action in REOPENING_ACTIONS
 
 
 def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -211,9 +209,10 @@ def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             return False
     except InvalidStateError as error:
         problem = sanitize_for_storage(str(error))  # The message may quote user input.
-    remove_outdated_tasks(tick, run)
     if command.action == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
+        if problem and run.parent is not None and run.is_finished and command.reason == PARENT_RERUN_REASON:
+            tick.runs.ended_children.append(run)  # Its parent task would otherwise wait for it forever.
     if command.action not in ("release", "rekey", "admit", "drive"):
         tick.audit_command(command, problem)
     return True
@@ -354,9 +353,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise InvalidStateError(f"the run is {run.state}")
     has_failed = run.state in (RunState.FAILED, RunState.CANCELLED)
-    if "digest" in detail:
-        reject_large_run(run)
-    elif has_failed and not run.tasks:  # The run finished before it was expanded into tasks.
+    if has_failed and not run.tasks:  # The run finished before it was expanded into tasks.
         run.blocked = None if run.concurrency is None else False  # The run has already passed admission for this rerun.
         tick.runs.transition(run, RunTransition.REPLAN)
         return True
@@ -367,9 +364,6 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     named = _resolve_task_numbers(graph, detail.get("tasks", []))
     if detail.get(IRREPRODUCIBLE_FIELD):
         return _rerun_irreproducible(tick, run, graph)
-    if "digest" in detail:
-        revise_run(tick, run, graph, detail, rerun=named or graph.retry_roots)
-        return True
     reject_removed_items(tick, graph, named)
     skip_downstream = bool(detail.get("skip_downstream"))
     roots = named or graph.retry_roots or (graph.result_setters if has_failed else set())
@@ -381,17 +375,17 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         raise InvalidStateError("the run has no failed tasks; name the tasks to rerun, for example with `--from TASK`")
     if skip_downstream:
         rerun = _expand_isolated_rerun(graph, rerun, named)
+    reject_generators(tick, run, graph, rerun)
     fresh = select_fresh_maps(graph, rerun, named) if detail.get("fresh_items") else ()
     busy = graph.list_active(rerun)
     if not detail.get("cancel"):
         reject_active_tasks(busy, "wait for it to finish, or stop it first with `--cancel`")
     if not _stop_for_rerun(tick, run, graph, rerun, busy):
         return False  # Try again after the active tasks have stopped.
-    respecified = apply_latest_specs(tick, run, graph, rerun, fresh)
     # A cancelled run continues as it would have, with cached results.
     is_resumed = not named and RunState.CANCELLED in (run.state, run.previous_state)
     reopen_tasks(
-        tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named, force=not is_resumed
+        tick, run, graph, rerun, fresh_maps=fresh, partial_maps=partial_maps, named=named, force=not is_resumed
     )
     return True
 
@@ -413,12 +407,17 @@ def _rerun_irreproducible(tick: Tick, run: RunRow, graph: RunGraph) -> bool:
     if not (named := graph.irreproducible):
         return True  # Another command has already rerun them.
     rerun, partial_maps = add_parent_maps(graph, graph.collect_downstream(named))
+    try:
+        reject_generators(tick, run, graph, rerun)
+    except InvalidStateError as error:
+        run.outcome = RunState.FAILED
+        request_halt(tick, run, str(error), include_running=True)
+        raise
     if not _stop_for_rerun(tick, run, graph, rerun, graph.list_active(rerun)):
         return False
     for n in named:
         tick.tasks.set_flag(graph.rows[n], TaskFlag.FORCED)
-    respecified = apply_latest_specs(tick, run, graph, rerun, ())
-    reopen_tasks(tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named)
+    reopen_tasks(tick, run, graph, rerun, partial_maps=partial_maps, named=named)
     return True
 
 
@@ -439,16 +438,57 @@ def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) ->
 
 
 def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Apply a new definition, new parameters or a new priority to an unfinished run."""
+    """Change the priority of an unfinished run or of one of its tasks, or the parameters of a queued run."""
+    detail = json.loads(command.detail or "{}")
     if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.state.runs.expansions:
-        revise_unstarted(tick, run, json.loads(command.detail or "{}"))
+        _change_queued_run(tick, run, detail)
         return True
-    reject_large_run(run)
-    graph = _load_complete_graph(tick, run)
-    if graph is None or run.state != RunState.RUNNING:
+    if "params" in detail:
+        raise InvalidStateError(f"it has started; once it has finished, use `warrener rerun {run.id} -p NAME=VALUE`")
+    if run.state != RunState.RUNNING:
         raise InvalidStateError(f"the run is {run.state}")
-    revise_run(tick, run, graph, json.loads(command.detail or "{}"))
+    if run.tasks > LARGE_RUN_TASKS:
+        raise InvalidStateError(
+            f"the run is too large to change: it has {run.tasks:,} tasks (limit: {LARGE_RUN_TASKS:,})"
+        )
+    current = {row.n: row for row in (*tick.tasks.list_by_run(run.id), *tick.tasks.list_changed_in_run(run.id))}
+    priority, rows = detail["priority"], [row for row in current.values() if find_row_fault(row) is None]
+    if detail.get("tasks"):
+        task = _get_named_task(tick, run, command)
+        if task.state in IN_FLIGHT_STATES or task.state in FINAL_TASK_STATES:
+            raise InvalidStateError(f"{task.name} is {task.state}, so its priority no longer matters")
+        rows = [row for row in rows if task.n in (row.n, row.parent)]
+    for row in () if detail.get("is_inherited") else rows:
+        if priority > (maximum := get_max_priority(tick, row)):
+            raise InvalidStateError(f"{priority} exceeds the maximum priority of the class of {row.name}: {maximum}")
+    if not detail.get("tasks"):
+        run.priority, run.revised = priority, True
+        tick.runs.mark_dirty(run)
+    for row in rows:
+        set_priority(tick, row, priority)
+    tick.state.maps.invalidate_templates(run.id)
     return True
+
+
+def _change_queued_run(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
+    """Change the parameters or the priority of a run that has no tasks yet."""
+    text = tick.runs.get_definition(run.digest)
+    if text is None or detail.get("tasks"):
+        raise InvalidStateError("it has no tasks yet" if text else "its definition is missing from the database")
+    params = {**json.loads(run.params), **detail.get("params", {})}
+    changed = replace(run, params=dump_json(params), priority=detail.get("priority", run.priority))
+    try:
+        definition = tick.runs.load_definition(run.digest, text)
+        tick.prepare_plan(plan_run(tick, changed, definition))
+        if run.concurrency is not None and "params" in detail:
+            key = definition.get_concurrency_key(params, get_run_context(run), tick.cost.new_evaluation_budget())
+            if f"{run.project}/{key}" != run.concurrency:
+                raise InvalidStateError("this would alter its `concurrency` key; cancel it, and submit a new run")
+    except InvalidWorkflowError as error:
+        raise InvalidStateError(str(error)) from error
+    run.params, run.priority, run.revised = changed.params, changed.priority, True
+    run.queue_priority = admission.get_queue_priority(tick, run)
+    tick.runs.mark_dirty(run)
 
 
 def _handle_throttle(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -464,29 +504,6 @@ def _handle_throttle(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     return True
 
 
-def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Mark the tasks that an earlier run completed as succeeded in this new run, and start the remaining tasks."""
-    if run.state in FINAL_RUN_STATES:
-        return True
-    if run.state == RunState.ACCEPTED:
-        return _defer_command(tick, command) if run.blocked else False
-    if run.state == RunState.RUNNING and run.paused_at is None:
-        # An earlier tick has copied the results and released the first batch of tasks.
-        return release_held_tasks(tick, run)
-    rows = {row.name: tick.tasks.get_current(row) for row in tick.tx.tasks.list_by_run(run.id)}
-    if len(rows) < run.tasks:
-        return False  # Some of the run's tasks are not in the database yet.
-    detail = json.loads(command.detail or "{}")
-    for name in rows.keys() & detail.get("pinned", ()):
-        pin_environment(tick, rows[name], detail["pinned"][name])
-    for name, output in detail["done"].items():
-        row = rows.get(name)
-        # A map or an approval may already be open. That has had no effect, because the run is paused.
-        if row is not None and row.state in (TaskState.WAITING, TaskState.DEFERRED) and not row.policy.is_finally:
-            _skip_task(tick, row, {"output": dump_json(output), "message": None})
-    return resume_run(tick, run)
-
-
 def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Mark a task as skipped, or as succeeded with a given output, and continue the run from there."""
     detail = json.loads(command.detail or "{}")
@@ -500,7 +517,8 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if row.kind == TaskKind.SWITCH and detail.get("succeeded"):
         _validate_switch_case(row, detail.get("output"))
     as_succeeded = {"output": json.dumps(detail.get("output"))} if detail.get("succeeded") else None
-    revision = build_generated_revision(tick, run, row, detail.get("output")) if as_succeeded else None
+    if as_succeeded and row.policy.generates_tasks and has_tasks(detail.get("output")):
+        raise InvalidStateError(f"only {row.name} itself can add tasks; omit `tasks` from the output, or rerun it")
     if row.state in FINAL_TASK_STATES:
         _reject_large_active_run(run)
         graph = _load_complete_graph(tick, run)
@@ -508,21 +526,13 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             raise InvalidStateError("the run is being archived or deleted")
         reject_removed_items(tick, graph, [row.n])
         ended, (rerun, partial_maps) = graph.rows[row.n], add_parent_maps(graph, graph.collect_downstream({row.n}))
+        reject_generators(tick, run, graph, rerun)
         reject_active_tasks(graph.list_active(rerun))
         if graph.depends_on_cancelling(rerun):
             return False
         overrides = {row.n: lambda: _skip_task(tick, ended, as_succeeded)}
-        if revision is None:
-            respecified = apply_latest_specs(tick, run, graph, rerun, skipped=row.n)
-            reopen_tasks(
-                tick, run, graph, rerun, overrides=overrides, respecified=respecified, partial_maps=partial_maps
-            )
-        else:
-            revise_run(tick, run, graph, revision, rerun, overrides=overrides)
+        reopen_tasks(tick, run, graph, rerun, overrides=overrides, partial_maps=partial_maps)
     else:
-        if revision is not None:
-            tick.tasks.mark_dirty(row)  # This makes the graph use this row object instead of loading a copy.
-            revise_run(tick, run, load_run_graph(tick, run), revision)
         if run.final_task_count is not None and row.policy.is_finally:
             run.final_task_count = run.final_task_count - 1 or None
         _skip_task(tick, row, as_succeeded)
@@ -618,8 +628,6 @@ _COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
     "rerun": _handle_rerun,
     "skip": _handle_skip,
     "change": _handle_change,
-    "add": _handle_change,
-    "rescue": _handle_rescue,
     "throttle": _handle_throttle,
     "drive": handle_drive,
     "approve": _handle_approval,

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef, new_run_id
-from warrener.core.json_utils import dump_json, parse_json_object
+from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.task_states import TaskState, TaskTransition
@@ -19,7 +19,7 @@ from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import compute_retry_delay
 from warrener.workflows.planning.definition import MAX_TOTAL_TASKS, WorkflowDefinition
-from warrener.workflows.planning.revision import is_extension_of
+from warrener.workflows.planning.generated_tasks import is_extension_of
 from warrener.workflows.planning.run_admission import SubmissionPlanner, build_run_row, get_run_context
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
@@ -30,7 +30,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _COST_PER_RUN, _COST_PER_TASK = 1_500_000, 50_000
 """The evaluation cost of creating a run and a task. One unit of cost is the time to scan one character."""
-_PARENT_RERUN_REASON = "its parent task is being rerun"
+PARENT_RERUN_REASON = "its parent task is being rerun"
 _RECHECK_DELAY = timedelta(seconds=1)
 _RETRYABLE_STATES = frozenset({RunState.FAILED, RunState.CANCELLED})
 _ACTIVE_STATES = frozenset({RunState.ACCEPTED, RunState.RUNNING})
@@ -52,15 +52,15 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
     elif _find_active_child(tick, row) is not None and not (row.can_resume and previous.state in FINAL_RUN_STATES):
         # An operator has restarted the previous child run. It must finish first, or its `finally` tasks could interfere
         # with the new run.
-        _request_cancel(tick, previous, _PARENT_RERUN_REASON)
+        _request_cancel(tick, previous, PARENT_RERUN_REASON)
         tick.tasks.mark_dirty(row)
         row.due_at = tick.now + _RECHECK_DELAY
     elif not row.can_resume:
         _create_child_run(tick, row, previous)
     elif previous.state in _RETRYABLE_STATES and resumes and _has_same_work(tick, row, previous):
-        tick.add_command(previous.id, "rerun", _PARENT_RERUN_REASON)
+        tick.add_command(previous.id, "rerun", PARENT_RERUN_REASON)
         if _get_child_priority(tick, row) not in (None, previous.priority):
-            propagate_urgency_to_child(tick, row)
+            propagate_priority_to_child(tick, row)
         _defer_to_child(tick, row, previous)
     elif previous.state == RunState.SUCCEEDED and (row.tries or _has_same_work(tick, row, previous)):
         # An operator has repaired the child run. It may be one iteration of a loop, so finish the task through the
@@ -94,11 +94,11 @@ def _get_child_priority(tick: Tick, row: TaskRow) -> int | None:
     return None if parent.priority is None and row.priority == DEFAULT_PRIORITY else row.priority
 
 
-def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool = True) -> None:
-    """Send a command that applies a task's current priority and deadline to its child run."""
+def propagate_priority_to_child(tick: Tick, row: TaskRow) -> None:
+    """Send a command that applies a task's current priority to its child run."""
     if (child := _find_active_child(tick, row)) is not None:
-        detail = dump_json({"priority": _get_child_priority(tick, row)} if with_priority else {})
-        tick.add_command(child.id, "change", "its parent task was changed", detail)
+        detail = dump_json({"priority": row.priority, "is_inherited": True})
+        tick.add_command(child.id, "change", "the priority of its parent task was changed", detail)
 
 
 def on_parent_due(tick: Tick, row: TaskRow) -> None:
@@ -129,17 +129,14 @@ def on_parent_due(tick: Tick, row: TaskRow) -> None:
 
 
 def _has_same_work(tick: Tick, row: TaskRow, previous: RunRow) -> bool:
-    """Return whether a previous child run matches the task's current spec, or was revised by an operator.
+    """Return whether a previous child run matches the task's current spec.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if the task's spec cannot be rendered.
     """
     body = json.loads(render_next_spec(tick, row))
     has_same_params = json.loads(previous.params) == body.get("params", {})
-    if has_same_params and _has_base_definition(tick, previous, _get_child_definition(tick, row, body["name"])):
-        return True
-    audit_entries = tick.tx.commands.list_audit_entries(previous.id)
-    return any(entry.problem is None and "digest" in parse_json_object(entry.detail) for entry in audit_entries)
+    return has_same_params and _has_base_definition(tick, previous, _get_child_definition(tick, row, body["name"]))
 
 
 def _has_base_definition(tick: Tick, run: RunRow, definition: WorkflowDefinition) -> bool:

@@ -4,13 +4,12 @@ The definition of such a run has a single task, the *driver*, which stands for t
 the run open without a worker. Its `due_at` is a lease, which every `drive` command renews.
 
 The program resolves dependencies itself, and sends only tasks that can start. Each batch is planned on its own, and its
-tasks exist only as rows. A revision would instead plan and store the whole definition again for every batch. Because
-the definition does not describe these tasks, the run can be neither revised nor rerun.
+tasks exist only as rows. Storing the whole definition again for every batch would be too slow. Because the definition
+does not describe these tasks, the run cannot be rerun.
 """
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 from datetime import timedelta
 
@@ -23,12 +22,9 @@ from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.ordering import NEVER
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import TaskPlan
-from warrener.workflows.planning.run_admission import get_run_context
-from warrener.workflows.spec.workflow import MAX_TASKS
-from warrener_services.scheduler.lifecycle.expansion import build_task_row
+from warrener_services.scheduler.lifecycle.append import append_tasks, plan_run
 from warrener_services.scheduler.lifecycle.rerun import InvalidStateError
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.state.run_times import get_planned_duration_s
@@ -96,25 +92,13 @@ def _renew_lease(tick: Tick, driver: TaskRow) -> None:
 
 def _add_tasks(tick: Tick, run: RunRow, batch: WorkflowDefinition) -> None:
     """Add those tasks of a batch whose names the run does not have yet, and make them ready."""
-    plan = batch.plan(json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget())
+    plan = plan_run(tick, run, batch)
     if dependent := next((task for task in plan.tasks if not _is_independent(task)), None):
         raise InvalidStateError(
             f"{dependent.name} cannot be sent to a worker as it is; a driver's tasks cannot have dependencies, "
             "software to build, caching or control flow"
         )
-    existing = tick.tx.tasks.get_numbers_by_name(run.id, [task.name for task in plan.tasks])
-    new = [task for task in tick.prepare_plan(plan).tasks if task.name not in existing]
-    if run.tasks + len(new) > MAX_TASKS:
-        raise InvalidStateError(f"a run can have at most {MAX_TASKS:,} tasks; continue in a new run")
-    rows = [
-        build_task_row(run, replace(task, n=n), 0, get_planned_duration_s(task, None), tick.now, latest_deadline=NEVER)
-        for n, task in enumerate(new, tick.get_last_task_number(run.id) + 1)
-    ]
-    run.tasks += len(rows)
-    run.unfinished += len(rows)
-    for row in rows:
-        tick.tasks.insert(row)
-    tick.expand(run, rows, ())
+    append_tasks(tick, run, plan, [get_planned_duration_s(task, None) for task in plan.tasks])
 
 
 def _is_independent(task: TaskPlan) -> bool:

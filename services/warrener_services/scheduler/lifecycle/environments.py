@@ -184,13 +184,6 @@ def _build_spec(builder: TaskRow, *, is_pinned: bool) -> dict[str, Json]:
     return spec
 
 
-def pin_environment(tick: Tick, builder: TaskRow, output: Json) -> None:
-    """Make an env task that has not started reproduce the output that it had in an earlier run."""
-    spec = builder.parse_spec()
-    (spec["template"] if builder.templated else spec).update(_build_pin_fields(output))
-    tick.tasks.replace_spec(builder, dump_json(spec), templated=builder.templated)
-
-
 def _build_pin_fields(output: Json) -> dict[str, Json]:
     if isinstance(output, dict) and "digest" in output:
         return {"pinned": output.get("packages", []), "pinned_digest": output["digest"]}

@@ -66,7 +66,7 @@ from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_shor
 from warrener_services.scheduler.tick.tick import Tick
 
 _EXPANSION_WAIT = timedelta(seconds=1)
-"""How long a map waits before it tries to open again, if its run is still being written or was just revised.
+"""How long a map waits before it tries to open again, if its run is still being written or has just got more tasks.
 
 Until then, the database has neither the run's task numbers nor the map's successors.
 """
@@ -88,7 +88,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
         TaskFailedError: With cause `TEMPLATE`, if the items cannot be computed.
     """
     run = tick.runs.get_for_update(row.run)
-    if run is None or run.state == RunState.ACCEPTED or run.id in tick.runs.revised_edges:
+    if run is None or run.state == RunState.ACCEPTED or run.id in tick.runs.extended:
         tick.tasks.mark_dirty(row)
         row.due_at = tick.now + _EXPANSION_WAIT
         return
@@ -291,7 +291,7 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
 
 
 def discard_items(tick: Tick, row: TaskRow) -> None:
-    """Discard the previous items of a task that was rerun and finished without items, or that is no longer a map."""
+    """Discard the previous items of a task that was rerun and finished without items."""
     if row.for_each and (old := get_map_row(tick, row.ref)) is not None:
         tick.maps.save(MapTaskRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
@@ -319,8 +319,8 @@ def advance_maps(tick: Tick) -> None:
             or (run.paused_at is not None and not active_map.is_cancelling)
         ):
             continue
-        if run.id in tick.runs.revised_edges:
-            tick.maps.postponed.add(active_map.row.ref)  # Wait until the revised dependencies are committed.
+        if run.id in tick.runs.extended:
+            tick.maps.postponed.add(active_map.row.ref)  # Wait until the appended tasks are committed.
         elif tick.cpu.allows(run):
             with tick.cpu.step(run):
                 _advance_map(tick, active_map, run)
@@ -471,7 +471,7 @@ def _start_following_item(
             tick.maps.finished_upstream_items.append((upstream, condition, row))
         else:
             tick.maps.following_items[upstream.ref].append((condition, row))
-        if not upstream.fanout:  # A revision added this map later, or the map waits for the whole upstream map.
+        if not upstream.fanout:  # This map was generated later, or the map waits for the whole upstream map.
             upstream.fanout = 1
             tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 

@@ -1,16 +1,18 @@
-"""Reopens tasks for a rerun, skip or revision, together with the downstream tasks that they affect."""
+"""Reopens tasks for a rerun or skip, together with the downstream tasks that they affect."""
 
 from __future__ import annotations
 
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from operator import itemgetter
+from operator import attrgetter, itemgetter
+from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES, RunTransition
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
@@ -26,14 +28,16 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_EACH, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
-from warrener.workflows.planning.revision import group_generated_tasks
+from warrener.workflows.planning.generated_tasks import find_generators
+from warrener.workflows.planning.map_items import list_followed_maps
 from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
 from warrener_services.scheduler.lifecycle.environments import is_builder, prepare_environments_for_rerun
-from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.loops import reset_iterations
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import (
+    EMPTY_SPEC,
     close_map,
     counts_as_failed,
     get_cached_map_row,
@@ -41,10 +45,10 @@ from warrener_services.scheduler.lifecycle.maps import (
     reopen_item,
     reopen_map,
 )
+from warrener_services.scheduler.lifecycle.priorities import set_priority
 from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome, reset_run_outcome
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_if_site_lost
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_reopened_tasks, mark_replaced_items
-from warrener_services.scheduler.lifecycle.started_task_revision import update_item_specs
 from warrener_services.scheduler.lifecycle.successors import (
     apply_upstream_result,
     get_chosen_case,
@@ -56,7 +60,6 @@ from warrener_services.scheduler.lifecycle.temporary_outputs import is_helper, p
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
-from warrener_services.scheduler.tick.runs import OutdatedGeneratedTasks
 from warrener_services.scheduler.tick.tick import Tick
 
 _TASK_REFERENCE_PATTERN = re.compile(r"\btasks\s*[.\[]")
@@ -185,6 +188,19 @@ def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for it to f
         raise InvalidStateError(f"{busy[0].name} is {busy[0].state}, and would run twice; {advice}")
 
 
+def reject_generators(tick: Tick, run: RunRow, graph: RunGraph, rerun: Iterable[int]) -> None:
+    """Raise `InvalidStateError` if a task that has added tasks would run again. It might return different ones."""
+    names = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
+    text = tick.runs.get_definition(run.digest) if names else None
+    if text is not None and (found := names & find_generators(json.loads(text))):
+        advice = (
+            f"start a linked run with `warrener rerun {run.id} --with FILE`"
+            if run.parent is None
+            else f"rerun the task that started this run with `warrener rerun {run.parent} --from TASK`"
+        )
+        raise InvalidStateError(f"{min(found)} has added tasks to the run, so it cannot run again in it; {advice}")
+
+
 def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> None:
     """Raise `InvalidStateError` if a named item is no longer in its map's list."""
     for row in map(graph.rows.__getitem__, named):
@@ -212,7 +228,7 @@ def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
         ValueError: If a row is corrupt. It cannot be left out, because other tasks depend on its contents.
     """
     rows = {row.n: row for row in tick.tasks.list_by_run(run.id)}
-    if run.id in tick.runs.revised_edges:  # This tick has revised the run, and the added tasks are not committed yet.
+    if run.id in tick.runs.extended:  # The appended tasks are not committed yet.
         rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run.id)}
     rows |= {row.n: row for row in tick.tasks.new_helpers.get(run.id, ())}
     for row in rows.values():
@@ -289,7 +305,7 @@ def reopen_tasks(
     rerun: set[int],
     *,
     overrides: Mapping[int, Callable[[], None]] = _NO_OVERRIDES,
-    respecified: Collection[int] = (),
+    fresh_maps: Collection[int] = (),
     partial_maps: Collection[int] = (),
     named: Collection[int] = (),
     keeps_outcome: bool = False,
@@ -303,17 +319,17 @@ def reopen_tasks(
         graph: The run's task graph.
         rerun: The numbers of the tasks to reopen. None of them may be active.
         overrides: By task number, an action to perform instead of running the task, such as skipping it.
-        respecified: The tasks whose spec has changed, or whose item list must be recomputed.
+        fresh_maps: The maps whose item list must be recomputed.
         partial_maps: The maps in which only the named items are rerun.
         named: The tasks that an operator named explicitly for the rerun.
-        keeps_outcome: Whether the tasks are merely new or changed, so that an outcome already set for the run stands.
+        keeps_outcome: Whether the tasks are merely new or have new dependencies, so that the run keeps its outcome.
         force: Whether the tasks must run even if their results are cached.
     """
     rows, needs = graph.rows, graph.needs
     for n in rerun:
         reopen_item(tick, rows[n])
     after_overrides = (n for need, n, _ in needs if need in overrides)  # A skipped map no longer has any items.
-    relisted = find_maps_to_relist(graph, rerun, {*respecified, *after_overrides})
+    relisted = _find_maps_to_relist(graph, rerun, {*fresh_maps, *after_overrides})
     # No work of these tasks is kept, not even the succeeded items of a map.
     discarded = set(named) & rerun
     rerun = rerun | _reopen_maps(
@@ -346,48 +362,30 @@ def reopen_tasks(
     unmet = Counter(n for _, n, _ in needs) + Counter(_block_final_tasks(run, graph, rerun))
     for n in sorted(rerun):
         _reset_task(tick, rows[n], unmet[n])
+        if run.priority is not None and not keeps_outcome:  # It may have been set after the task had started.
+            set_priority(tick, rows[n], run.priority)
         if force and (rows[n].policy.uses_events or rows[n].kind == TaskKind.WORKFLOW):
             tick.tasks.set_flag(rows[n], TaskFlag.FORCED)
     for n, items in graph.group_items_by_map(rerun - dropped_items).items():
         if rows[n].for_each and not (n in relisted and n in rerun):
-            update_item_specs(tick, rows[n], items)
+            _restore_item_specs(tick, rows[n], items)
     for override in overrides.values():
         override()
     for n in sorted(dropped_items):
         message = "the run was rerun" if is_helper(rows[n]) else "its map's item list was recomputed"
         tick.transition(rows[n], TaskTransition.SKIP, cause=SkipReason.REQUESTED, message=message)
-    _apply_finished_dependencies(
-        tick, run, graph, rerun, _mark_generated_tasks_outdated(tick, run, graph, rerun - overrides.keys())
-    )
+    _apply_finished_dependencies(tick, graph, rerun)
     for n in sorted(rerun):
         _restart_task(tick, rows[n], has_needs=n in unmet)
     unpin_if_site_lost(tick, run, rows.values())
     tick.changes.workers.cleared_crash_counts.append(run.id)
 
 
-def _mark_generated_tasks_outdated(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int]) -> set[str]:
-    """Schedule the removal of the tasks that were generated by tasks that are now rerun, and return their names.
-
-    `remove_outdated_tasks` removes them later in the tick.
-    """
-    generators = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
-    is_in_parts = run.id in tick.state.runs.expansions or run.tasks > LARGE_RUN_TASKS  # A large run cannot be revised.
-    text = tick.runs.get_definition(run.digest) if generators and not is_in_parts else None
-    added = {} if text is None else group_generated_tasks(json.loads(text))
-    if generators := generators & added.keys():
-        tick.runs.outdated_generated_tasks.setdefault(run.id, OutdatedGeneratedTasks()).generators |= generators
-    return {name for generator in generators for name in added[generator]}
-
-
-def _apply_finished_dependencies(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int], outdated: set[str]) -> None:
+def _apply_finished_dependencies(tick: Tick, graph: RunGraph, rerun: set[int]) -> None:
     """Apply the results of the dependencies that are not rerun to the tasks that are."""
     for upstream, n, condition in graph.needs:
         need, row = graph.rows[upstream], graph.rows[n]
-        if upstream in rerun or n not in rerun or not is_joining(row) or not _is_need_resolved(tick, need, condition):
-            continue
-        if row.name in outdated:
-            tick.runs.outdated_generated_tasks[run.id].held_back.append((need, condition, row))
-        else:
+        if upstream not in rerun and n in rerun and is_joining(row) and _is_need_resolved(tick, need, condition):
             apply_upstream_result(tick, need, condition, row)
 
 
@@ -471,13 +469,13 @@ def _remove_from_run_counts(run: RunRow, rows: Mapping[int, TaskRow], rerun: set
         run.cancelled -= row.state in COUNTS_AS_CANCELLED
 
 
-def find_maps_to_relist(graph: RunGraph, rerun: set[int], respecified: Collection[int]) -> set[int]:
+def _find_maps_to_relist(graph: RunGraph, rerun: set[int], fresh_maps: Collection[int]) -> set[int]:
     """Return the tasks whose inputs a rerun may change, so that the maps among them must recompute their item lists."""
     relisted = {n for need, n, condition in graph.needs if need in rerun and condition != ON_EACH}
     if not graph.are_all_final_tasks(rerun):
         relisted |= graph.final_tasks & rerun  # The old items of a `finally` map would not wait for the other tasks.
     relisted |= {row.parent for n in graph.unsuccessful if (row := graph.rows[n]).parent is not None and is_reader(row)}
-    return _find_downstream(graph, {*relisted, *respecified}, lambda _, condition: condition == ON_EACH)
+    return _find_downstream(graph, {*relisted, *fresh_maps}, lambda _, condition: condition == ON_EACH)
 
 
 def _reopen_maps(
@@ -497,8 +495,7 @@ def _reopen_maps(
     found: set[int] = set()
     ended = [graph.rows[n].ref for n in rerun - relisted.union(skipped) if graph.rows[n].state in FINAL_TASK_STATES]
     partly = {n for need, n, condition in graph.needs if need in rerun and condition == ON_EACH}
-    # A revised task may have a map row although it is no longer a map.
-    maps = {ref: stored_map for ref, stored_map in _load_maps(tick, ended).items() if graph.rows[ref.n].for_each}
+    maps = _load_maps(tick, ended)
     for ref, stored_map in maps.items():
         if ref.n in partial_maps and ref.n not in discarded:
             continue
@@ -544,8 +541,7 @@ def _restore_unresolved_specs(tick: Tick, run: RunRow, rows: Sequence[TaskRow], 
     tasks = {task.name: task for task in plan.tasks}
     for row in started:
         task = tasks.get(row.name)
-        # A task that had already started when its run was revised keeps its spec.
-        if task is not None and task.is_unresolved and task.kind == row.kind and "for_each" not in task.spec:
+        if task is not None and task.is_unresolved and "for_each" not in task.spec:
             tick.tasks.replace_spec(row, task.spec_json, templated=True)
 
 
@@ -605,3 +601,32 @@ _INITIAL_FIELDS = dict.fromkeys(
         "excused",
     )
 ) | {"tries": 0, "requeues": 0}
+
+
+def _restore_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> None:
+    """Give the reopened items that have no spec an unresolved one, so that their templates are rendered again."""
+    if empty := [row for row in items if row.spec == EMPTY_SPEC]:
+        for row, spec in _iter_item_specs(tick, map_task, parse_unresolved_spec(map_task), empty):
+            tick.tasks.replace_spec(row, dump_json(spec), templated=True)
+            tick.tasks.reset_resume_point(row)
+
+
+def _iter_item_specs(
+    tick: Tick, map_task: TaskRow, unresolved_spec: Mapping[str, Any], items: list[TaskRow]
+) -> Iterator[tuple[TaskRow, dict[str, Json]]]:
+    """Yield each item that is in the map's current list, with a new unresolved spec."""
+    fields, stored_map = unresolved_spec["for_each"], get_map_row(tick, map_task.ref)
+    chunk_start, values = 0, list[Json]()
+    for row in sorted(items, key=attrgetter("n")):
+        if stored_map is None or row.n < stored_map.first:
+            continue
+        if "of" in fields:  # The item's templates were never rendered, so its spec still holds the item's value.
+            item_spec = json.loads(row.spec)
+            names = {link["task"] for link in list_followed_maps(fields)}
+            numbers = {name: n for name, n in item_spec["task_numbers"].items() if name in names}
+            yield row, build_item_spec(unresolved_spec, item_spec["item"][fields["as"]], upstream_items=numbers)
+            continue
+        index = row.n - stored_map.first
+        if index >= chunk_start + len(values):
+            chunk_start, values = tick.maps.get_item_chunk(map_task.ref, index)
+        yield row, build_item_spec(unresolved_spec, values[index - chunk_start])

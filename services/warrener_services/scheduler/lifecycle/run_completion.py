@@ -42,7 +42,7 @@ def store_run_outcome(tick: Tick, row: TaskRow, outcome: RunResultBeforeFinally)
 
 
 def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[TaskRow]) -> None:
-    """Recompute a run's outcome so far, and store it in the specs of the `finally` tasks that are rerun or revised.
+    """Recompute a run's outcome so far, and store it in the specs of the `finally` tasks that are rerun.
 
     The run's counts cannot be used for this, because they include the results of the `finally` tasks.
     """

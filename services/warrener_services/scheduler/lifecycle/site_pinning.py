@@ -165,7 +165,7 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: SiteLocation) -> bool
 
 
 def check_site_conflict(tick: Tick, row: TaskRow) -> str | None:
-    """Return an error if a workflow revision has moved a task away from the site of its run's directory."""
+    """Return an error if a task, such as a generated one, needs its run's directory at another site."""
     location = tick.state.runs.sites.get(row.run) if row.site else None
     if location is None or location.site == row.site or row.policy.run_site != row.site:
         return None

@@ -161,15 +161,12 @@ def _start_chained_maps(tick: Tick) -> None:
 def _iter_successors(
     tick: Tick, finished: Mapping[TaskRef, TaskRow]
 ) -> Iterator[tuple[int, EdgeCondition | None, TaskRow]]:
-    """Yield the successors of these tasks, including the uncommitted ones that this tick has created or revised."""
-    revised = {ref for ref in finished if ref.run in tick.runs.revised_edges}
-    for ref in finished.keys() & tick.maps.following_items.keys() - revised:
+    """Yield the successors of these tasks, including the uncommitted ones that this tick has created."""
+    for ref in finished.keys() & tick.maps.following_items.keys():
         yield from ((ref.n, condition, row) for condition, row in tick.maps.following_items[ref])
-    yield from tick.tx.tasks.list_successors(finished.keys() - revised)
+    yield from tick.tx.tasks.list_successors(finished.keys())
     if any(ref.run in tick.runs.expanded for ref in finished):  # The run was cancelled in the tick that expanded it.
         yield from _iter_new_successors(tick, finished)
-    for ref in revised:
-        yield from ((ref.n, condition, row) for condition, row in tick.runs.revised_edges[ref.run].get(ref.n, ()))
 
 
 def _iter_new_successors(

@@ -84,7 +84,7 @@ class ActiveMaps:
         self._waiting.update((ref, None) for ref in self._known if run in (None, ref.run))
 
     def invalidate_templates(self, run: RunId) -> None:
-        """Discard the item templates of a run's maps after the run was revised."""
+        """Discard the item templates of a run's maps after their priority has changed."""
         for ref, active_map in self._known.items():
             if ref.run == run:
                 active_map.template = None

@@ -30,7 +30,7 @@ class TickMaps:
         self.finished_upstream_items: list[tuple[TaskRow, EdgeCondition | None, TaskRow]] = []
         """The edges from a map item that has already finished to a newly created item that follows it."""
         self.following_items: dict[TaskRef, list[tuple[EdgeCondition | None, TaskRow]]] = defaultdict(list)
-        """For each unfinished map item, the items that this tick has created to follow it."""
+        """For each task, the map items and generated tasks whose dependency on it this tick has created."""
 
     def save(self, row: MapTaskRow, *, is_new: bool = False) -> None:
         """Mark a map's row to be saved when this tick commits."""

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import RunId, RunIdempotencyKey
@@ -23,7 +22,6 @@ from warrener.db.changes import ChangeSet
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.joins import EdgeCondition
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.job_files import may_work_in_run_dir
@@ -42,16 +40,6 @@ _FINAL_TRANSITIONS = {
 }
 _EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
 """The run states that emit an event."""
-
-
-@dataclass(slots=True)
-class OutdatedGeneratedTasks:
-    """The tasks of a run that are being rerun and had generated other tasks. The generated tasks are to be removed."""
-
-    generators: set[str] = field(default_factory=set)
-    held_back: list[tuple[TaskRow, EdgeCondition | None, TaskRow]] = field(default_factory=list)
-    """Dependency results that were withheld so that the generated tasks do not start, as (dependency, condition, task).
-    """
 
 
 class TickRuns:
@@ -88,10 +76,8 @@ class TickRuns:
         """The `concurrency` keys for which this tick has already decided admission."""
         self.expanded: set[RunId] = set()
         """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
-        self.revised_edges: dict[RunId, Mapping[int, Sequence[tuple[EdgeCondition | None, TaskRow]]]] = {}
-        """For each run that this tick has revised, the successors of each task with their edge conditions."""
-        self.outdated_generated_tasks: dict[RunId, OutdatedGeneratedTasks] = {}
-        """The runs in which this tick has reopened a task that had generated other tasks."""
+        self.extended: set[RunId] = set()
+        """The runs to which this tick has appended generated tasks, which are not committed yet."""
         self.deferred_commands: dict[int, bool] = {}
         """The IDs of the commands that this tick defers until their run is admitted (True) or releases (False)."""
         self._keys: dict[RunIdempotencyKey, RunRow | None] = {}

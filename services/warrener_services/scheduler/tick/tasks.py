@@ -15,7 +15,6 @@ from warrener.db.base import Transaction
 from warrener.db.changes import TaskChanges
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
-from warrener.scheduling.task_policy import TaskPolicy
 from warrener.scheduling.wait_state import LastAwaitRecord
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
@@ -99,11 +98,6 @@ class TickTasks:
         self.mark_dirty(row)
         if (change := self.changed.get(row.ref)) is not None:
             change.spec_changed = True
-
-    def replace_policy(self, row: TaskRow, policy: TaskPolicy) -> None:
-        """Replace a task's policy."""
-        row.policy = policy
-        self.replace_spec(row, row.spec, templated=row.templated)
 
     def set_flag(self, row: TaskRow, flag: TaskFlag, *, value: bool = True) -> None:
         """Set or clear a flag of a task."""

@@ -367,7 +367,7 @@ class Tick:
     def get_last_task_number(self, run: RunId) -> int:
         """Return the highest number that a run's tasks use or its maps have reserved, including uncommitted ones."""
         numbers = [row.first + (row.size or row.created) - 1 for row in self.maps.new.values() if row.run == run]
-        if run in self.runs.revised_edges or run in self.runs.expanded:
+        if run in self.runs.extended or run in self.runs.expanded:
             numbers += [ref.n for ref in self.tasks.new if ref.run == run]
         numbers += [row.n for row in self.tasks.new_helpers.get(run, ())[-1:]]
         return max([self.tx.maps.get_last_task_number(run), *numbers])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -70,14 +68,6 @@ def test_rejected_rerun_does_not_stop_others(monkeypatch: pytest.MonkeyPatch) ->
     stub_client_responses(monkeypatch)
     done = CliRunner().invoke(app, ["rerun", "not/found", RUN])
     assert (done.exit_code, done.stdout.count("Rerunning"), "not/found" in done.stderr) == (2, 1, True)
-
-
-def test_rerun_writes_rescue_file_without_changing_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    requests = stub_client_responses(monkeypatch)
-    printed = CliRunner().invoke(app, ["rerun", RUN, "--rescue-to", "-"]).stdout
-    CliRunner().invoke(app, ["rerun", RUN, "--rescue-to", str(file := tmp_path / "rescue")])
-    assert json.loads(printed) == json.loads(file.read_text())
-    assert [requests.method for requests in requests] == ["GET", "GET"]
 
 
 @pytest.mark.parametrize("args", [["runs"], ["runs", "--limit", "5"], ["runs", "list", "--limit", "5"]])

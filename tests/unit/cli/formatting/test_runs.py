@@ -57,14 +57,11 @@ def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytes
 @pytest.mark.parametrize(
     ("action", "detail", "description"),
     [
-        ("change", {"params": {"a": 1, "b": [2]}, "was": {"params": {"a": 1, "b": 1}}}, "change b=[2] by ada"),
-        ("change", {"priority": 9, "was": {"priority": None}}, "change priority=9 by ada"),
-        ("change", {"must": ["plot"], "fields": {"timeout": 5}, "was": {}}, "change plot.timeout by ada"),
-        ("add", {"digest": "d", "was": {"digest": "c"}}, "add by ada"),
+        ("change", {"params": {"b": [2]}}, "change b=[2] by ada"),
+        ("change", {"priority": 9}, "change priority=9 by ada"),
         ("rerun", {"tasks": ["plot"]}, "rerun plot by ada"),
         ("rerun", {"tasks": [], "skip_downstream": False, "fresh_items": True}, "rerun with fresh items by ada"),
         ("skip", {"tasks": ["plot"], "succeeded": True}, "skip plot as succeeded by ada"),
-        ("rescue", {"done": {"a": 1, "b": None}}, "rescue of 2 done tasks by ada"),
     ],
 )
 def test_audit_entries_are_printed(

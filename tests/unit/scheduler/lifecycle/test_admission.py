@@ -29,7 +29,7 @@ from warrener.db.rows.schedules import SCHEDULE_ORIGIN, RunOrigin
 from warrener_services.gateway import deployments
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import deployments as deployment_routes
-from warrener_services.gateway.routes import run_commands, run_revisions, runs
+from warrener_services.gateway.routes import run_commands, runs
 
 T = TypeVar("T")
 
@@ -355,28 +355,16 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
         (third, ChangeRunRequest(priority=9, params={"p": 1})),
         (retried, ChangeRunRequest(priority=1)),
     ):
-        call_gateway(events_harness, run_revisions.change(run, change, events_harness.gateway))
-    with pytest.raises(ConflictError, match="alter the `concurrency` key"):
+        call_gateway(events_harness, run_commands.change(run, change, events_harness.gateway))
+    with pytest.raises(ConflictError, match="alter its `concurrency` key"):
         call_gateway(
             events_harness,
-            run_revisions.change(second, ChangeRunRequest(params={"k": "other"}), events_harness.gateway),
+            run_commands.change(second, ChangeRunRequest(params={"k": "other"}), events_harness.gateway),
         )
     assert "position in the queue is 1." in why(events_harness, third)
     assert_one_at_a_time(events_harness, [first, third, second, retried])
     assert (events_harness.get_task(third).priority, events_harness.get_task(retried).priority) == (9, 1)
     assert '"p":1' in events_harness.get_task(third).spec
-
-
-def test_rescue_waiting_for_concurrency_key_can_be_cancelled() -> None:
-    events_harness = EventsHarness()
-    _, waiting = (events_harness.start_run({"a": call()}, top=KEYED) for _ in range(2))
-    events_harness.send_command(waiting, "rescue", done={})
-    events_harness.send_command(waiting, "cancel")
-    events_harness.advance_and_settle()
-    assert (
-        events_harness.get_run(waiting).state,
-        events_harness.transact(lambda tx: tx.commands.list_by_run(waiting)),
-    ) == ("cancelled", [])
 
 
 def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:

@@ -1,4 +1,4 @@
-"""Tests for task completions, commands and revisions that affect the same run, often in the same tick."""
+"""Tests for task completions and commands that affect the same run, often in the same tick."""
 
 from __future__ import annotations
 
@@ -13,11 +13,9 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.scheduler.lifecycle import pausing
 
 TOP: dict[str, Any] = {"params": {"x": "old"}, "workflows": {"inner": {"tasks": {"first": call()}}}}
@@ -28,14 +26,6 @@ def start(harness: SchedulerHarness, tasks: dict[str, Any], *finally_tasks: str,
     run = submit_run(harness, tasks, **TOP, **top, **{"finally": list(finally_tasks)})
     harness.advance(seconds=1)
     return run
-
-
-def store_definition(harness: SchedulerHarness, tasks: dict[str, Any]) -> str:
-    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **TOP})
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, harness.now)])))
-    )
-    return definition.digest
 
 
 def send_command(
@@ -110,48 +100,6 @@ def test_finally_task_rerun_while_another_is_active_sees_same_run_state(
     ] * 2
 
 
-def test_change_based_on_refused_change_is_also_refused(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = start(harness, {"a": call(), "b": call(needs=["a"])})
-    first, refused = harness.get_run(run).digest, store_definition(harness, {"a": call("demo.g")})
-    assert "would run twice" in send_command(harness, run, "rerun", digest=refused, was={"digest": first})
-    assert "try again" in send_command(harness, run, "change", digest=refused, priority=9, was={"digest": refused})
-    assert "try again" in send_command(
-        harness, run, "change", params={"x": "b"}, was={"digest": first, "params": {"x": "a"}}
-    )
-    assert harness.get_states(run)["b"] is TaskState.WAITING
-
-
-def test_second_change_does_not_apply_new_spec_to_old_item_list(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    run = start(harness, {"m": call("demo.keep", args=ARGS, for_each={"over": [1, 2], "max_parallel": 1})})
-    other = {"m": call("demo.remove", args=ARGS, for_each={"over": [8, 9], "max_parallel": 1})}
-    assert not send_command(harness, run, "change", digest=store_definition(harness, other))
-    assert not send_command(harness, run, "change", priority=9)
-    finish_call(harness, call_worker, "m[0]")
-    assert harness.last_dispatch("m[1]").body["function"] == "demo.keep"
-
-
-def test_fresh_items_come_from_list_of_changed_definition(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = start(harness, {"m": call(args=ARGS, for_each=[1, 2])})
-    assert not send_command(
-        harness, run, "change", digest=store_definition(harness, {"m": call(args=ARGS, for_each=[7, 8, 9])})
-    )
-    finish_all(harness, call_worker)
-    assert not send_command(harness, run, "rerun", tasks=["m"], fresh_items=True)
-    assert [dispatch.body["args"]["item"] for dispatch in harness.dispatches] == [7, 8, 9]
-
-
-def test_child_run_keeps_operator_priority_when_deadline_is_added(harness: SchedulerHarness) -> None:
-    run = start(harness, {"in": {"workflow": "inner"}})
-    inner = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0))).id
-    assert not send_command(harness, inner, "change", priority=9)
-    assert not send_command(
-        harness, run, "change", digest=store_definition(harness, {"in": {"workflow": "inner", "deadline": "1h"}})
-    )
-    assert harness.get_task(inner).priority == 9
-
-
 def test_items_keep_start_timeout_when_tasks_are_generated_in_child_run(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
@@ -178,23 +126,6 @@ def test_child_run_with_generated_tasks_resumes_after_timeout(
     for _ in range(9):
         harness.advance(seconds=1)
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["more"]
-
-
-def test_tasks_downstream_of_skipped_task_use_latest_change(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = start(harness, {"a": call(), "b": call(needs=["a"], args={"x": "{{ params.x }}"}), "c": call()})
-    finish_call(harness, call_worker, "a", code=1)
-    assert not send_command(harness, run, "change", params={"x": "new"})
-    assert not send_command(harness, run, "skip", tasks=["a"], succeeded=True)
-    assert harness.last_dispatch("b").body["args"] == {"x": "new"}
-
-
-def test_map_that_never_started_uses_list_of_latest_change(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = start(harness, {"a": call(), "m": call(needs=["a"], args=ARGS, for_each="{{ [params.x] }}"), "c": call()})
-    finish_call(harness, call_worker, "a", code=1)
-    assert not send_command(harness, run, "change", params={"x": "new"})
-    assert not send_command(harness, run, "rerun")
-    finish_call(harness, call_worker, "a")
-    assert harness.last_dispatch("m[new]").body["args"] == {"x": "new", "item": "new"}
 
 
 def test_items_of_finally_map_wait_for_rerun_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

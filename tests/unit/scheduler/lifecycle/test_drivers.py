@@ -55,7 +55,7 @@ def test_each_name_becomes_one_task_despite_repeats_and_crashes(seed: int) -> No
 
 
 @pytest.mark.expensive
-def test_run_grows_beyond_the_limit_of_revisions_without_a_new_definition() -> None:
+def test_run_grows_large_without_a_new_definition() -> None:
     run = RunDriver(DRIVER)
     digest = run.harness.get_run(run.run).digest
     for start in range(0, 5_400, 200):
@@ -98,7 +98,7 @@ def test_batch_with_a_dependent_task_is_rejected_whole(fields: dict[str, Any]) -
     assert "b cannot be sent to a worker" in list_problems(run)[0]
 
 
-@pytest.mark.parametrize("action", ["rerun", "skip", "change", "add"])
+@pytest.mark.parametrize("action", ["rerun", "skip", "change"])
 def test_only_the_program_restarts_tasks(action: Any) -> None:
     run = RunDriver(DRIVER)
     run.command("drive", definition=batch("a"))

@@ -44,27 +44,50 @@ def test_output_generates_tasks_and_dependents_wait_for_them(
     harness.check_invariants()
 
 
-def test_rerun_replaces_generated_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, PLANNED)
+def test_only_the_generated_tasks_can_be_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = submit_run(harness, {"first": call(), **PLANNED, "plan": call(generates_tasks=True, needs=["first"])})
+    finish_call(harness, call_worker, "first")
     finish_call(harness, call_worker, "plan", output=GENERATOR_OUTPUT)
     for name in ("one", "two", "all", "then"):
         finish_call(harness, call_worker, name)
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks": ["plan"]}')])
-            )
-        )
-    )
-    harness.advance(seconds=1)
-    other = {"note": 8, "tasks": {"one": call(args={"x": 5}), "three": call()}}
-    finish_call(harness, call_worker, "plan", output=other)
-    harness.advance(seconds=1)
-    assert harness.last_dispatch("one").body["args"] == {"x": 5}
-    for name in ("one", "three", "all", "then"):
+    assert f"warrener rerun {run} --with FILE" in send_command(harness, run, "rerun", tasks=["first"])
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    assert not send_command(harness, run, "rerun", tasks=["two"])
+    assert harness.get_states(run)["all"] is TaskState.WAITING
+    for name in ("two", "all"):
         finish_call(harness, call_worker, name)
-    assert (harness.get_run(run).state, harness.get_states(run)["two"]) == (RunState.SUCCEEDED, TaskState.SKIPPED)
+    assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
+
+
+def test_dependent_that_is_rerun_waits_for_tasks_generated_after_its_upstream_failure(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    last = call(needs=["other", {"task": "plan", "with_generated": True}])
+    run = submit_run(harness, {"other": call(), "plan": call(generates_tasks=True), "last": last})
+    finish_call(harness, call_worker, "other", code=1)
+    finish_call(harness, call_worker, "plan", output={"tasks": {"one": call()}})
+    assert not send_command(harness, run, "rerun")
+    finish_call(harness, call_worker, "other")
+    assert harness.get_states(run)["last"] is TaskState.WAITING
+    for name in ("one", "last"):
+        finish_call(harness, call_worker, name)
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+
+
+def test_parent_task_fails_if_its_child_run_cannot_be_resumed(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    inner = {"tasks": {"try": call(), "plan": call(generates_tasks=True, needs=[{"task": "try", "on": "done"}])}}
+    run = submit_run(harness, {"in": {"workflow": "inner"}}, workflows={"inner": inner})
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "try", code=1)
+    finish_call(harness, call_worker, "plan", output={"tasks": {"one": call()}})
+    finish_call(harness, call_worker, "one")
+    assert not send_command(harness, run, "rerun")
+    for _ in range(3):
+        harness.advance(seconds=1)
+    assert (harness.get_run(run).state, harness.get_task(run).attempt) == (RunState.FAILED, 2)
 
 
 @pytest.mark.parametrize(
@@ -106,74 +129,28 @@ def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **d
     return harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1].problem or ""
 
 
-@pytest.mark.parametrize("has_failed", [False, True])
-def test_output_supplied_by_operator_generates_tasks(
-    harness: SchedulerHarness, call_worker: FakeWorker, *, has_failed: bool
-) -> None:
-    run = submit_run(harness, PLANNED if has_failed else {**PLANNED, "plan": call(generates_tasks=True, delay="1h")})
-    if has_failed:
-        finish_call(harness, call_worker, "plan", code=1)
-    assert "are invalid" in send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output={"tasks": 3})
-    assert not send_command(harness, run, "skip", tasks=["plan"], succeeded=True, output=GENERATOR_OUTPUT)
-    assert harness.get_states(run)["all"] is TaskState.WAITING
-    for name in ("one", "two", "all", "then"):
-        finish_call(harness, call_worker, name)
-    assert harness.get_run(run).state == RunState.SUCCEEDED
-    harness.check_invariants()
-
-
-def test_operator_output_without_tasks_removes_earlier_generated_tasks(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_output_supplied_by_operator_cannot_add_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"plan": call(generates_tasks=True)})
-    finish_call(harness, call_worker, "plan", output=GENERATOR_OUTPUT)
-    finish_call(harness, call_worker, "one", code=1)
-    assert not send_command(harness, run, "rerun", tasks=["plan"])
     finish_call(harness, call_worker, "plan", code=1)
+    assert "itself can add" in send_command(
+        harness, run, "skip", tasks=["plan"], succeeded=True, output=GENERATOR_OUTPUT
+    )
     assert not send_command(harness, run, "skip", tasks=["plan"], succeeded=True)
-    assert (harness.get_run(run).state, harness.get_states(run)["one"]) == (RunState.SUCCEEDED, TaskState.SKIPPED)
-    harness.check_invariants()
-
-
-def test_change_is_refused_if_tasks_were_generated_in_the_meantime(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    run = submit_run(harness, PLANNED)
-    digest = harness.get_run(run).digest
-    finish_call(harness, call_worker, "plan", output=GENERATOR_OUTPUT)
-    assert "plan added tasks" in send_command(harness, run, "change", digest=digest, priority=9, was={"digest": digest})
-    assert harness.get_states(run)["two"] is TaskState.WAITING
-
-
-def test_removed_task_runs_when_generated_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run, more = submit_run(harness, {"plan": call(generates_tasks=True)}), {"tasks": {"one": call()}}
-    for output in (more, {"tasks": {}}):
-        finish_call(harness, call_worker, "plan", output=output)
-        for name in output["tasks"]:
-            finish_call(harness, call_worker, name)
-        assert not send_command(harness, run, "rerun", tasks=["plan"])
-    finish_call(harness, call_worker, "plan", output=more)
-    assert harness.get_states(run)["one"] is TaskState.DISPATCHED
-    harness.check_invariants()
+    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_two_tasks_generate_tasks_in_same_tick(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     last = call(needs=[{"task": name, "with_generated": True} for name in "ab"])
     run = submit_run(harness, {"a": call(generates_tasks=True), "b": call(generates_tasks=True), "last": last})
-    for added in "xy":
-        harness.deliver(
-            *(
-                call_worker.report(harness.last_dispatch(name), output={"tasks": {name + added: call()}})
-                for name in "ab"
-            )
-        )
-        for name in (f"a{added}", f"b{added}"):
-            assert harness.get_states(run)["last"] is TaskState.WAITING
-            finish_call(harness, call_worker, name)
-        finish_call(harness, call_worker, "last")
-        assert harness.get_run(run).state == RunState.SUCCEEDED
-        harness.check_invariants()
-        assert not send_command(harness, run, "rerun", tasks=["a", "b"])
+    harness.deliver(
+        *(call_worker.report(harness.last_dispatch(name), output={"tasks": {f"{name}x": call()}}) for name in "ab")
+    )
+    for name in ("ax", "bx"):
+        assert harness.get_states(run)["last"] is TaskState.WAITING
+        finish_call(harness, call_worker, name)
+    finish_call(harness, call_worker, "last")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
 
 
 def test_tasks_can_be_generated_in_same_tick_as_map_items_start(

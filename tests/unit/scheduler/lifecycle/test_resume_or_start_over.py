@@ -11,9 +11,6 @@ from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, job
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.db.changes import ChangeSet, RunChanges
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 
 INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
 PROGRESS = {"progress": {"fraction": 0.5, "message": "half"}}
@@ -25,23 +22,12 @@ def rerun_source_alone_then_retry(driver: RunDriver) -> None:
     driver.command("rerun")
 
 
-def rerun_with_another_source(driver: RunDriver) -> None:
-    digest = driver.harness.get_run(driver.run).digest
-    old = WorkflowDefinition.load_stored(driver.harness.transact(lambda tx: tx.runs.get_definition(digest))).definition
-    new = WorkflowDefinition.parse({**old, "tasks": {**old["tasks"], "source": call("demo.other")}})
-    driver.harness.transact(
-        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(new, driver.harness.now)])))
-    )
-    driver.command("rerun", digest=new.digest)
-
-
 COMMANDS: dict[str, tuple[Callable[[RunDriver], None], bool]] = {
     "rerun": (lambda driver: driver.command("rerun"), True),
     "rerun --from source": (lambda driver: driver.command("rerun", tasks=["source"]), False),
     "rerun --from work": (lambda driver: driver.command("rerun", tasks=["work"]), False),
     "rerun --only work": (lambda driver: driver.command("rerun", tasks=["work"], skip_downstream=True), False),
     "rerun --only source, retry": (rerun_source_alone_then_retry, False),
-    "rerun --with": (rerun_with_another_source, False),
 }
 """The commands that run the failed task `work` again, each with whether the task is expected to resume."""
 
@@ -107,14 +93,6 @@ def test_retry_does_not_resume_task_whose_upstream_task_runs_again(how: str) -> 
     driver.fail("check")
     driver.command("rerun")
     assert driver.finish() == ["source", "load", "check"]
-
-
-def test_retry_does_not_resume_task_whose_parameters_changed() -> None:
-    driver = RunDriver({"work": call(args={"p": "{{ params.p }}"})}, params={"p": 1})
-    driver.command("change", params={"p": 2})
-    driver.fail("work")
-    driver.command("rerun")
-    assert (driver.get_dispatch("work").body["args"], driver.get_dispatch("work").first_attempt) == ({"p": 2}, 2)
 
 
 def test_each_loop_iteration_starts_over() -> None:

@@ -12,22 +12,13 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 
 RESULT_ARGS = {"went": "{{ [run.state, run.failed, run.cancelled, run.aborted, tasks.a.state] }}"}
 SUCCEEDED_RESULT, FAILED_RESULT = ["succeeded", 0, 0, False, "succeeded"], ["failed", 1, 0, False, "failed"]
 LAST: dict[str, Any] = {"finally": ["last"]}
-
-
-def change(harness: SchedulerHarness, run: RunId, tasks: dict[str, Any]) -> None:
-    new = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **LAST})
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(new, harness.now)])))
-    )
-    send_command(harness, run, "change", digest=new.digest)
 
 
 def finish_and_get_args(harness: SchedulerHarness, call_worker: FakeWorker, name: str = "last") -> Any:
@@ -220,19 +211,6 @@ def test_finally_map_recomputes_items_from_run_result(harness: SchedulerHarness,
         harness.advance(seconds=1)
         assert finish_and_get_args(harness, call_worker, f"last[ada: {state}]") == f"ada: {state}"
         send_command(harness, run, "rerun")
-
-
-def test_finally_map_changed_while_active_can_still_read_run_result(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    each = {"over": [1, 2], "max_parallel": 1}
-    run = submit_run(harness, {"a": call(), "last": call(for_each=each, args=RESULT_ARGS)}, **LAST)
-    finish_call(harness, call_worker, "a", code=3)
-    harness.advance(seconds=1)
-    tasks = {"a": call(), "last": call(for_each=each, args={"went": "{{ run.state }}"})}
-    change(harness, run, tasks)
-    assert finish_and_get_args(harness, call_worker, "last[0]") == FAILED_RESULT
-    assert finish_and_get_args(harness, call_worker, "last[1]") == "failed"
 
 
 @pytest.mark.parametrize(

@@ -7,18 +7,16 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job, submit_run
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 
 GIB = 1024**3
@@ -91,21 +89,6 @@ def test_run_whose_target_was_removed_fails_with_reason(harness: SchedulerHarnes
     harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.FAILED
     assert any("there is no target 'hpc'" in str(alert) for alert in harness.alerts)
-
-
-def test_new_targets_file_does_not_change_existing_jobs_of_revised_run(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
-    tasks = {"a": job(), "b": job(needs=["a"])}
-    run = submit_run(harness, tasks)
-    apply(harness, 1, targets={"local": HPC})
-    more = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks | {"c": job(needs=["b"])}})
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(more, harness.now)])))
-    )
-    assert send_command(harness, run, "change", digest=more.digest) is None
-    assert harness.get_task(run, 1).spec == harness.get_task(run, 0).spec
-    assert memory(harness, run, 2) == GIB
 
 
 def test_rerun_task_fails_with_reason_if_its_application_was_removed(

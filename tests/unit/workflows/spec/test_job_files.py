@@ -14,7 +14,6 @@ from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
-from warrener.workflows.planning.revision import update_task_fields
 from warrener.workflows.planning.unresolved_spec import build_item_spec, resolve_spec
 from warrener.workflows.spec.json_schema import build_json_schema
 from warrener.workflows.templates.filters import TemplateCostBudget
@@ -150,21 +149,6 @@ def test_path_filters(path: str, expected: list[str]) -> None:
 def test_path_filters_apply_to_lists_and_patterns() -> None:
     task = {"inputs": ["index/genome.*", "b.fq"], "argv": ["ls", "{{ inputs | stem }}", "{{ resources.cpus }}"]}
     assert resolve(plan(task).spec)["argv"] == ["ls", "genome", "b", "1"]
-
-
-@pytest.mark.parametrize(
-    ("task", "fields", "expected"),
-    [
-        (
-            {"argv": ["a"], "env": {"A": "1"}},
-            {"shell": "b", "retries": 1},
-            {"shell": "b", "env": {"A": "1"}, "retries": 1},
-        ),
-        ({"argv": ["a"]}, {"env": {"A": "1"}}, {"argv": ["a"], "env": {"A": "1"}}),
-    ],
-)
-def test_fields_can_be_updated(task: Any, fields: Any, expected: Any) -> None:
-    assert update_task_fields({"tasks": {"t": task}}, "t", fields) == {"tasks": {"t": expected}}
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,45 @@
+"""Changes the priority of existing tasks. It decides only when they start, so it is not part of their definition."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskState, TaskTransition
+from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.ordering import get_aged_level, get_initial_level
+from warrener.workflows.scheduling_policy import DEFAULT_CLASS
+from warrener_services.scheduler.lifecycle.child_runs import propagate_priority_to_child
+from warrener_services.scheduler.tick.tick import Tick
+
+
+def get_max_priority(tick: Tick, row: TaskRow) -> int:
+    """Return the highest priority that a task's class allows."""
+    return tick.state.scheduling.policy.get_max_priority(row.policy.task_class or DEFAULT_CLASS)
+
+
+def set_priority(tick: Tick, row: TaskRow, priority: int) -> None:
+    """Give a task a priority, as far as its class allows. A task that is in flight or finished keeps its own."""
+    state, priority = row.state, min(priority, get_max_priority(tick, row))
+    if row.priority == priority or state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
+        return
+    ages = [(row, row.ready_at, row.queued_at)] if row.ready_at else []
+    if state is TaskState.READY:
+        tick.transition(row, TaskTransition.HOLD, due_at=None)  # Its position in the ready queue changes.
+    row.priority, row.level = priority, get_initial_level(priority)
+    tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The priority is written with the spec.
+    if state is TaskState.READY:
+        tick.make_ready(row, TaskTransition.NEEDS_MET)
+        restore_queue_times(tick, ages)
+    elif state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW:
+        propagate_priority_to_child(tick, row)
+
+
+def restore_queue_times(tick: Tick, ages: Iterable[tuple[TaskRow, datetime, datetime | None]]) -> None:
+    """Restore the original queue times of tasks that were made ready again, so that they keep their position."""
+    for row, ready_at, queued_at in ages:
+        if row.state is TaskState.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
+            tick.update_task(
+                row, ready_at=ready_at, queued_at=queued_at, level=get_aged_level(row.priority, tick.now - ready_at)
+            )
