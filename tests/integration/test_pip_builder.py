@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import textwrap
+import zipfile
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -110,6 +111,36 @@ async def test_environment_has_its_packages_and_is_reused(uv: Venvs) -> None:
     again = await uv.build(EnvironmentTaskSpec.model_validate({"pip": (" six==1.16.0 ",)}), log=received)
     assert again.reused
     assert (again.path, again.digest) == (built.path, built.digest)
+
+
+@pytest.mark.parametrize("line", ["own @ file://{wheel}", "{wheel}", "--no-index\n--find-links {wheel.parent}\nown"])
+async def test_rebuilt_wheel_gives_a_new_environment_and_digest(uv: Venvs, tmp_path: Path, line: str) -> None:
+    (wheel := tmp_path / "wheels/own-1-py3-none-any.whl").parent.mkdir()
+    spec = EnvironmentTaskSpec.model_validate({"pip": {"text": line.format(wheel=wheel)}})
+
+    async def build(word: str) -> BuiltEnvironment:
+        with zipfile.ZipFile(wheel, "w") as archive:
+            archive.writestr("own.py", f"print('{word}')")
+            archive.writestr("own-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: own\nVersion: 1\n")
+            archive.writestr("own-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+            archive.writestr("own-1.dist-info/RECORD", "own.py,,\n")
+        return await uv.build(spec, log=BuildOutput())
+
+    old, new = await build("old"), await build("new")
+    assert [run(built.python, "-m", "own") for built in (old, new)] == ["old", "new"]
+    assert old.digest != new.digest
+    assert (await uv.build(spec, log=BuildOutput())).reused
+
+
+async def test_edited_source_directory_is_built_again(uv: Venvs, tmp_path: Path) -> None:
+    source = tmp_path / "source"
+    spec = EnvironmentTaskSpec.model_validate({"pip": [package(source, "os.makedirs('build/lib', exist_ok=True)")]})
+    await uv.build(spec, log=BuildOutput())
+    (source / "build/lib/left-over").touch()
+    assert (await uv.build(spec, log=BuildOutput())).reused
+    (source / "backend.py").write_text((source / "backend.py").read_text().replace("x = 1", "x = 2"))
+    built = await uv.build(spec, log=BuildOutput())
+    assert run(built.python, "-c", "import slow; print(slow.x)") == "2"
 
 
 async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: Venvs) -> None:

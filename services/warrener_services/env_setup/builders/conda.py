@@ -23,7 +23,13 @@ from warrener.environments.base import (
 )
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.environments.store import get_or_build
-from warrener_services.env_setup.builders.pip import PipBuilder, list_python_packages
+from warrener_services.env_setup.builders.pip import (
+    LocalPackage,
+    PipBuilder,
+    format_local_packages,
+    hash_local_packages,
+    list_python_packages,
+)
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
@@ -56,8 +62,10 @@ class CondaBuilder(EnvironmentBuilder):
         request = replace(request, channels=request.channels or tuple(config.channels) or ("conda-forge",))
         locations = config.model_dump(exclude={"channels", "proxy_servers", "ssl_verify"})
         overrides = sorted(item for item in host.environ.items() if item[0].startswith("CONDA_OVERRIDE_"))
-        platform = json.dumps([host.platform, overrides, None if request.text else [request.channels, locations]])
-        return EnvironmentBuildPlan(platform, partial(self._install, request, config))
+        local = await hash_local_packages(request.pip, host) if request.pip else []
+        channels = None if request.text else [request.channels, locations]
+        platform = json.dumps([host.platform, overrides, channels, *local])
+        return EnvironmentBuildPlan(platform, partial(self._install, request, config, local))
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
         wheels = [package.removeprefix(_PIP_PREFIX) for package in packages if package.startswith(_PIP_PREFIX)]
@@ -71,7 +79,11 @@ class CondaBuilder(EnvironmentBuilder):
         )
 
     async def _install(
-        self, request: EnvironmentRequest, config: CondaConfig, build: EnvironmentBuildContext
+        self,
+        request: EnvironmentRequest,
+        config: CondaConfig,
+        local: Sequence[LocalPackage],
+        build: EnvironmentBuildContext,
     ) -> list[str]:
         host, python = build.host, sys.executable
         if host.is_remote:
@@ -92,6 +104,7 @@ class CondaBuilder(EnvironmentBuilder):
             before = await list_python_packages(build)
             await self._pip.install_packages(request.pip, build)
             packages += [_PIP_PREFIX + one for one in await list_python_packages(build) if one not in before]
+            packages += [_PIP_PREFIX + one for one in format_local_packages(local)]
         return [*packages, *(f"{_VARIABLE_PREFIX}{name}={value}" for name, value in request.variables.items())]
 
 

@@ -18,6 +18,7 @@ from functools import cache, partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple, Self
+from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.base import ACTIVATION_SCRIPT, EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
@@ -100,7 +101,47 @@ for dist in importlib.metadata.distributions():
         line += " (" + hashlib.sha256(repr(files).encode()).hexdigest()[:12] + ")"
     print(line)
 """
+_LOCAL_PATH_PATTERN = re.compile(
+    r"""
+      (?<![\w+]) file: (?://[\w.-]*+)? (?P<url> [/$] [^\s"'\#]*+ )
+    | (?: ^ | (?<![^\w\s\]]) @ | ^\s*+ (?:-f|--find-links) =? ) [ \t]*+ (?P<path> [/$] [^\s;\[]*+ )
+    | \bpath \s*+ = \s*+ ["'] (?P<locked> / [^"']*+ )      # in a pylock.toml
+    """,
+    re.VERBOSE | re.MULTILINE,
+)
+_HASH_SCRIPT = """
+import hashlib, json, os, sys
+def hash_file(path):
+    digest = hashlib.sha256()
+    with open(path, "rb") as file:
+        for block in iter(lambda: file.read(1 << 20), b""):
+            digest.update(block)
+    return digest.hexdigest()
+def list_files(root):
+    for parent, directories, names in os.walk(root, followlinks=True):
+        # Building a package writes to these directories.
+        ignored = ("__pycache__", "build", "dist") if parent == root else ("__pycache__",)
+        directories[:] = [name for name in directories
+                          if name not in ignored and name[0] != "." and not name.endswith(".egg-info")]
+        yield from filter(os.path.isfile, (os.path.join(parent, name) for name in names))
+found = []
+for path in map(os.path.expandvars, sys.argv[1:]):
+    if os.path.isfile(path):
+        found.append([hash_file(path), False])
+    elif os.path.isdir(path):
+        files = sorted((os.path.relpath(file, path), hash_file(file)) for file in list_files(path))
+        is_source = any(name in ("pyproject.toml", "setup.py") for name, _ in files)
+        found.append([hashlib.sha256(json.dumps(files).encode()).hexdigest(), is_source])
+print(json.dumps(found))
+"""
 _ADVICE = "Check the names and versions in `pip`, and that they exist for this host's Python and platform."
+
+
+class LocalPackage(NamedTuple):
+    """The content of a file or directory that a request names."""
+
+    digest: str
+    is_source_dir: bool
 
 
 class _Python(NamedTuple):
@@ -132,23 +173,31 @@ class PipBuilder(EnvironmentBuilder):
     async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
         python = await _find_python(request.python, host)
         # Packages that are built from source link against the libraries of the loaded modules.
-        platform = json.dumps([python, host.platform, host.environ.get("LOADEDMODULES", "")])
+        local = await hash_local_packages(request, host)
+        platform = json.dumps([python, host.platform, host.environ.get("LOADEDMODULES", ""), *local])
         details = {"site_packages": f"lib/python{python.version.rpartition('.')[0]}/site-packages"}
-        return EnvironmentBuildPlan(platform, partial(self._install, request, python), "bin/python", details)
+        return EnvironmentBuildPlan(platform, partial(self._install, request, python, local), "bin/python", details)
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
         if "--hash" in request.text or is_pylock(request.text):
             return request
         return replace(request, constraints="".join(f"{one.split()[0]}\n" for one in packages if "==" in one))
 
-    async def _install(self, request: EnvironmentRequest, python: _Python, build: EnvironmentBuildContext) -> list[str]:
+    async def _install(
+        self,
+        request: EnvironmentRequest,
+        python: _Python,
+        local: Sequence[LocalPackage],
+        build: EnvironmentBuildContext,
+    ) -> list[str]:
         host, directory = build.host, str(build.directory)
         tool = "uv" if await self._find_uv(host) else "pip"
         host.log("stdout", f"building {build.directory.name} for Python {python.version} with {tool}\n")
         await build.run([python.executable, "-I", "-m", "venv", "--without-pip", directory])
         await build.write_file(ACTIVATION_SCRIPT, f"export VIRTUAL_ENV={shlex.quote(directory)}\n")
         await self.install_packages(request, build)
-        return [f"{python.implementation} {python.version} ({python.platform})", *await list_python_packages(build)]
+        interpreter = f"{python.implementation} {python.version} ({python.platform})"
+        return [interpreter, *await list_python_packages(build), *format_local_packages(local)]
 
     async def install_packages(self, request: EnvironmentRequest, build: EnvironmentBuildContext) -> None:
         """Install the requested packages into an environment that has `bin/python` and an activation script.
@@ -169,6 +218,8 @@ class PipBuilder(EnvironmentBuilder):
         else:
             archive = await build.write_file(".pip.zip", await asyncio.to_thread(_build_pip_archive))
             installer = [f"{archive}/pip", "install", "--no-warn-script-location"]
+        if _list_local_paths(request):  # The installers' caches do not notice every change to a local package.
+            options.append("--refresh" if uv else "--no-cache-dir")
         # A package that is built from source may need the compilers of a conda environment.
         activated = ["bash", "-c", f'. ./{ACTIVATION_SCRIPT}; exec "$@"', "bash", python, "-I", "-u"]
         environ = build_installer_env(build.host.environ)
@@ -186,6 +237,27 @@ class PipBuilder(EnvironmentBuilder):
             message = "WARRENER_VENV_INSTALLER is uv, but the host has no uv; install it, or change the setting to auto"
             raise TaskFailedError(FailureCause.ENV, message)
         return found
+
+
+def _list_local_paths(request: EnvironmentRequest) -> list[str]:
+    found = _LOCAL_PATH_PATTERN.finditer("\n".join((*request.requirements, request.text, request.constraints)))
+    return sorted({one["path"] or one["locked"] or unquote(one["url"].rstrip(";")) for one in found})
+
+
+async def hash_local_packages(request: EnvironmentRequest, host: EnvironmentHost) -> list[LocalPackage]:
+    """Hash the files and directories on the host that a request names. The installer reports those that are missing."""
+    if not (paths := _list_local_paths(request)):
+        return []
+    result = await host.run([host.python, "-I", "-S", "-c", _HASH_SCRIPT, *paths], tool="reading the local packages")
+    return [LocalPackage(*one) for one in json.loads(result.stdout.splitlines()[-1])]
+
+
+def format_local_packages(local: Sequence[LocalPackage]) -> list[str]:
+    """Return the entries that put local packages into cache keys.
+
+    A source directory may also hold data and results, so only the files that were installed from it count.
+    """
+    return [f"local package ({one.digest[:12]})" for one in local if not one.is_source_dir]
 
 
 async def list_python_packages(build: EnvironmentBuildContext) -> list[str]:
