@@ -86,11 +86,14 @@ def test_clients_share_one_server_that_restarts_after_a_crash_and_stops_with_the
     assert len(list_job_pids(project)) == 1
 
 
-def test_killed_client_leaves_no_process_and_only_a_writing_client_resumes_its_run(project: Path) -> None:
+def test_killed_client_leaves_no_process_and_its_run_waits_for_variables(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     script = (
         "from warrener.client.embedded import connect\n"
         "with connect(None) as connection: connection.client.submit('blocking.yaml').wait()"
     )
+    monkeypatch.setenv("WARRENER_SLOTS", "1")  # The waiting run must leave it to the other one.
     with subprocess.Popen([sys.executable, "-P", "-c", script]) as process:
         try:
             (job,) = wait_until_sync(lambda: list_job_pids(project), timeout_s=90)
@@ -101,17 +104,71 @@ def test_killed_client_leaves_no_process_and_only_a_writing_client_resumes_its_r
     (project / "below").mkdir()
     os.chdir(project / "below")
     with Client() as client:
-        assert [run.state for run in client.list_runs().runs] == ["running"]
+        (waiting,) = client.list_runs().runs
+        assert waiting.state == "running"
         assert not is_running(server)
         record = read_record(project / ".warrener")
         assert record is not None
         assert record.mode == "read-only"
-        client.submit({"workflow": "other", "tasks": {"a": {"argv": ["true"]}}})
+        client.submit({"workflow": "other", "tasks": {"a": {"argv": ["true"]}}}).result(timeout=90)
         server = get_server_pid(project)
-    wait_until_sync(lambda: list_job_pids(project)[1:])
+        assert "environment variables" in client.explain_run(waiting.id).model_dump_json()
+        assert list_job_pids(project) == [job]
+        monkeypatch.setenv("SEED", "resumed")
+        client.resume(waiting.id)
+    (second,) = wait_until_sync(lambda: list_job_pids(project)[1:])
+    assert psutil.Process(second).environ()["SEED"] == "resumed"
     assert is_running(server)
     (project / "go").touch()
     wait_until_sync(lambda: not is_running(server))
+
+
+NESTED = """\
+workflow: nested
+workflows:
+  inner:
+    tasks:
+      note: {shell: 'echo "${SEED-none} ${OTHER-none}" >> "$PROJECT/seen"'}
+tasks:
+  outer: {workflow: inner}
+"""
+
+
+def test_run_and_rerun_get_the_variables_of_their_own_command(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (project / "nested.yaml").write_text(NESTED)
+    monkeypatch.setenv("OTHER", "server")
+    with connect(project):
+        monkeypatch.delenv("OTHER")
+        monkeypatch.setenv("SEED", "first")
+        monkeypatch.setenv("UNUSED", "correct-horse")
+        with Client() as client:
+            (run := client.submit("nested.yaml")).result(timeout=90)
+        monkeypatch.setenv("SEED", "second")
+        with Client() as client:
+            client.rerun(run.id, ["outer"])
+            client.get_run(run.id).result(timeout=90)
+            monkeypatch.setenv("SEED", "linked")
+            (project / "nested.yaml").write_text(NESTED.replace("OTHER-none", "OTHER-unset"))
+            client.get_run(client.rerun(run.id, workflow="nested.yaml").id).result(timeout=90)
+    assert (project / "seen").read_text() == "first none\nsecond none\nlinked unset\n"
+    stored = [path for path in (project / ".warrener").rglob("*") if path.is_file()]
+    assert [path for path in stored if b"correct-horse" in path.read_bytes()] == []
+
+
+def test_connected_client_supplies_its_variables_again_after_a_crash(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    then = """  then: {needs: [wait], shell: 'echo $SEED > "$PROJECT/seen"'}\n"""
+    (project / "blocking.yaml").write_text(BLOCKING + then)
+    monkeypatch.setenv("SEED", "submitted")
+    with connect(project) as connection:
+        run = connection.client.submit("blocking.yaml")
+        wait_until_sync(lambda: list_job_pids(project), timeout_s=90)
+        os.kill(get_server_pid(project), signal.SIGKILL)
+        monkeypatch.setenv("SEED", "later")
+        (project / "go").touch()
+        run.result(timeout=90)
+    assert (project / "seen").read_text() == "submitted\n"
 
 
 DATES = """\

@@ -219,12 +219,10 @@ def test_restart_on_the_embedded_server_first_stops_the_old_job(tmp_path) -> Non
     with project.start() as snakemake:
         job = project.wait_for_job(snakemake)
     old_run = project.run_id
-    assert "Another command" not in project.output
     project.run("--unlock")
     assert job.is_running()
     project.run("--rerun-incomplete")
     assert f"Stopping run {old_run}" in project.output
-    assert "Another command started this Warrener server" in project.output
     assert not (tmp_path / "overlap").exists()
     assert (tmp_path / "out").read_text() == "complete\n"
 

@@ -197,6 +197,11 @@ class SubmitRequest(RunRequest):
     runs: list[RunRequest] | None = Field(
         default=None, min_length=1, max_length=MAX_PAGE_SIZE, description="The runs of a batch submission."
     )
+    env_id: str | None = Field(
+        default=None,
+        pattern=r"^[0-9a-f]{32}$",
+        description="Set by local clients: the ID under which they have passed their environment to a local server.",
+    )
 
 
 class SubmittedRun(ResponseModel):

@@ -6,6 +6,7 @@ import json
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from warrener.client.gateway_address import GatewayAddress, parse_gateway_url
@@ -69,7 +70,8 @@ class GatewayConnection(ABC):
                 self._session.keep_running(runs)
         while True:
             try:
-                response = await self._send_once(request.method, request.target, content, request.timeout_s)
+                body = await self._pass_env(request, content)
+                response = await self._send_once(request.method, request.target, body, request.timeout_s)
                 if request.returns_text and response.is_success:
                     return response.body.decode(errors="replace")
                 return parse_response(response, self._address)
@@ -80,6 +82,18 @@ class GatewayConnection(ABC):
                 if isinstance(error, OverloadedError) and self._on_busy is not None:
                     self._on_busy(error, delay_s)
             await self.sleep(delay_s)
+
+    async def _pass_env(self, request: HttpRequest, content: bytes) -> bytes:
+        """Pass this process's environment to a local server if the request sets runs to work. Return the body."""
+        if self._session is None or self._has_fleet_gateway or self._is_closed:
+            return content
+        if (request.method, request.path) == ("POST", "/runs"):
+            if env_id := await self.run_blocking(self._session.share_env):
+                return b'{"env_id":"%s",%s' % (env_id.encode(), content[1:])
+        elif runs := request.affected_runs:
+            decides_pause = request.path.endswith(("/pause", "/resume", "/cancel"))
+            await self.run_blocking(partial(self._session.supply_env, runs, resume=not decides_pause))
+        return content
 
     async def get_health(self) -> GatewayHealthView:
         """Return the gateway's health report, which it also sends with an error status. There are no retries."""

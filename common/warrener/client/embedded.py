@@ -48,10 +48,10 @@ class Connection:
     is_target_chosen: bool = False
     target_description: str = ""
 
-    @property
-    def has_started_server(self) -> bool:
-        """Whether this connection started the server, which therefore has this process's environment."""
-        return self._session is not None and self._session.has_started_server
+    def supply_env(self, run: str) -> None:
+        """Let a run continue with this process's environment variables, if a local server has lost the run's own."""
+        if self._session is not None:
+            self._session.supply_env([run])
 
     def keep_running(self, *runs: str) -> None:
         """Make an embedded server outlive this connection until these runs, or by default all runs, have finished."""

@@ -8,6 +8,9 @@ embedded server stops when its last connection has closed. The messages on that 
     client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
     client  {"target": SETTINGS, "slots": N}      check a target and start its workers; with 0 slots, only name it
     server  {"target": NAME} or {"error": TEXT}   the reply
+    client  {"env_id": ID, "env": VARIABLES}      the client's environment variables, for the runs that name this ID
+    client  {"env_id": ID, "supply": [RUN, ...], "resume": BOOL}    give them to these runs, if they need new ones
+    server  {"supplied": true} or {"error": TEXT} the reply
     client  {"leave": true}                       the client is done, and waits for a reply or the server's exit
     server  {"stays": true}                       the server is still needed
     server  {"warnings": [TEXT, ...]}             the stopping server could not deliver some notifications
@@ -172,6 +175,8 @@ class LocalServerSession:
         self._greeting: Mapping[str, Any] = {}
         self._unsuitable: ServerRecord | None = None
         self._detached_runs: set[tuple[str, ...]] = set()
+        self._envs: dict[str, dict[str, str]] = {}
+        """The versions of this process's environment that the server has received, by their IDs."""
         self._start_times_s: list[float] = []
         self._lock, self._pid = threading.RLock(), os.getpid()
 
@@ -179,11 +184,6 @@ class LocalServerSession:
     def is_embedded(self) -> bool:
         """Whether the server stops by itself, in contrast to `warrener up`."""
         return self.record is not None and self.record.mode != "up"
-
-    @property
-    def has_started_server(self) -> bool:
-        """Whether this session started the server, which therefore has this process's environment."""
-        return self._process is not None
 
     @property
     def live_gateway(self) -> str | None:
@@ -228,6 +228,41 @@ class LocalServerSession:
             self._detached_runs.add(tuple(runs))
             if self._connection is not None and self.live_gateway:
                 self._connection.send(keep=runs)
+
+    def share_env(self) -> str | None:
+        """Pass this process's environment variables to the server, if there is one. Return their ID for submissions."""
+        variables = dict(os.environ)
+        with self._lock:
+            if not self.get_gateway() or self._connection is None:
+                return None
+            env_id = next((key for key, known in reversed(self._envs.items()) if known == variables), None)
+            if env_id is None:
+                self._envs[env_id := os.urandom(16).hex()] = variables
+                self._connection.send(env_id=env_id, env=variables)
+            return env_id
+
+    def supply_env(self, runs: Sequence[str], *, resume: bool = True) -> None:
+        """Give this process's variables to those of some runs that have finished, or have lost theirs in a restart.
+
+        Args:
+            runs: The runs, as a user would name them.
+            resume: Whether a run that the server has paused for lack of its variables is resumed.
+
+        Raises:
+            GatewayUnavailableError: If the server does not reply, or cannot use its database.
+        """
+        with self._lock:
+            reply = None
+            if (env_id := self.share_env()) is None or self._connection is None:
+                return
+            self._connection.send(env_id=env_id, supply=runs, resume=resume)
+            with suppress(TimeoutError):
+                reply = self._connection.wait_for_message()
+            if reply is None:
+                self._disconnect()
+                raise GatewayUnavailableError(f"the server on {self.state_dir} has stopped responding")
+        if "error" in reply:
+            raise GatewayUnavailableError(reply["error"])
 
     def add_target(self, values: Mapping[str, Any], slots: int) -> str:
         """Have the server check a target and start its workers, and return the name by which runs can choose it.
@@ -419,6 +454,8 @@ class LocalServerSession:
             self._check_default_target()
             for runs in self._detached_runs:
                 self._connection.send(keep=runs)
+            for env_id, variables in self._envs.items():
+                self._connection.send(env_id=env_id, env=variables)
             if message["has_interrupted_runs"]:
                 self.on_interrupted_runs()
             return self._gateway

@@ -87,7 +87,7 @@ class HttpRequest:
         """The runs that the request may set to work: empty if it may be any run, and `None` if there are none."""
         if not self.needs_full_server:
             return None
-        if self.path == "/runs/cancel" and isinstance(self.body, dict):
+        if self.path in ("/runs/cancel", "/runs/rerun") and isinstance(self.body, dict):
             runs = self.body.get("runs")
             return [*map(str, runs)] if isinstance(runs, list) else []
         found = re.fullmatch(r"/runs/([^/]+)/.*", self.path)

@@ -113,6 +113,7 @@ def run_to_end(
                 while True:
                     started_at = datetime.now(UTC)
                     run = follower.retry(start)
+                    follower.retry(partial(connection.supply_env, run.id))
                     _notify_of_page(follower, run, link_stream)
                     # An earlier command may have requested the run's cancellation just before this one took it over.
                     if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
@@ -148,6 +149,7 @@ def start_detached(
         follower = _create_follower(connection, on_progress)
         with _create_starter(connection, follower, workflow, options) as starter:
             run = starter.start(jobs=jobs, force=force, detach=True)
+        connection.supply_env(run.id)
         connection.keep_running()
         has_link = _notify_of_page(follower, run, link_stream)
         if has_link and connection.is_embedded and link_stream is not None and is_private_terminal(link_stream):

@@ -103,8 +103,9 @@ class WorkerSettings(CommonSettings):
     batch_options: str = ""
     """Additional command-line options for every batch submission, such as `--partition=long --account=chemistry`."""
     inherit_env: bool = False
-    """Whether jobs inherit all of the worker's environment variables, except those that start with `WARRENER_`.
+    """Whether jobs inherit all environment variables, except those that start with `WARRENER_`.
 
+    They come from the local command that started the run, or else from the worker.
     Otherwise they inherit only PATH, HOME, LANG, TMPDIR and the locations of modules and container engines.
     The embedded server enables this by default, and so does
     `warrener up` unless it listens on a TCP port. Jobs on SSH hosts never inherit variables from the worker.

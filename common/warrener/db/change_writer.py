@@ -249,6 +249,7 @@ _RUN_EDITS = (
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
             ("force", "trigger_chain", "target", "submitted_by", "continues"),
+            ("env_id", "waits_for_env"),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,

@@ -425,7 +425,7 @@ class LeaseEnforcingTarget(Protocol):
 
 @runtime_checkable
 class EnvironmentProvidingTarget(Protocol):
-    """A target that gives jobs their inherited variables itself, so that `Job.env` must hold only the task's own.
+    """A target that gives jobs their inherited variables itself, so that `Job.env` must not repeat the worker's.
 
     On a compute node, the worker's values would hide those of the batch system, such as a `TMPDIR` for each job.
     """

@@ -48,11 +48,11 @@ class HostCommandResult(NamedTuple):
     stderr: str = ""
 
 
-def get_base_env(*, inherit_all: bool = False) -> dict[str, str]:
-    """Return the environment variables of this process that jobs inherit. Warrener's own are never among them."""
+def get_base_env(environ: Mapping[str, str] = os.environ, *, inherit_all: bool = False) -> dict[str, str]:
+    """Return the environment variables that jobs inherit, by default from this process. Never Warrener's own."""
     found = {
         name: value
-        for name, value in os.environ.items()
+        for name, value in environ.items()
         if name in INHERITED_ENV_VARS
         or (inherit_all and name not in _SHELL_ENV_VARS and not name.upper().startswith("WARRENER_"))
     }

@@ -120,11 +120,6 @@ class Invocation:
         self._logger.info(
             "\n".join([f"Started Warrener run {run.id}.", *describe_run_page(self._client, run.id, sys.stderr)])
         )
-        if self._connection.state_dir is not None and not self._connection.has_started_server:
-            self._logger.warning(
-                "Another command started this Warrener server, so jobs get that command's environment variables, "
-                "including PATH. To pass your own, name them with --envvars."
-            )
         self.run = run.id
 
     def get_script_path(self, task: str) -> Path:

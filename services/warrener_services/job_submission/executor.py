@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -60,6 +60,7 @@ from warrener_services.job_submission.functions import (
     get_staging_spec,
     list_returned_files,
 )
+from warrener_services.job_submission.inherited_env import InheritedEnv
 from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
@@ -153,7 +154,7 @@ class JobExecutor:
         self._secrets_dir = secrets_dir
         self._site, self._remote_site = site, remote_site
         self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
-        self._job_env = {} if isinstance(target, EnvironmentProvidingTarget) else self._base_env
+        self._inherited_env = InheritedEnv(inherit_all=inherit_env, is_remote=remote_site is not None)
         self._worker = worker
         self._cache_attempts = ResultCacheFileHandler(site, self._stager, self._base_env, default_image)
         self._cache_prober = CacheProber(
@@ -585,7 +586,10 @@ class JobExecutor:
             directory = checkout.run_dir
         try:
             spec = apply_default_image(assignment.parse_spec(JobSpec), self._default_image)
-            building = self._build_job(dispatch, spec, directory)
+            env = {} if existing else await self._inherited_env.get(dispatch, partial(report_wait, assignment))
+            if isinstance(self._target, EnvironmentProvidingTarget):
+                env = self._inherited_env.select_overrides(env)
+            building = self._build_job(dispatch, spec, directory, env)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
             if self._sync is not None and _works_in_run_dir(dispatch, spec):
                 job = replace(job, deletions_file=str(self._sync.get_deletions_file(dispatch.ref)))
@@ -613,12 +617,12 @@ class JobExecutor:
             mounts = list_root_mounts(mounts, self._stager.access)
         return replace(job, container=job.container._replace(mounts=mounts, is_confined=dispatch.is_confined))
 
-    async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
+    async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path, env: Mapping[str, str]) -> Job:
         def build() -> Job:
             command = spec if self._external is None else self._external.redirect(dispatch.ref, spec)
             if spec.function is not None:
                 command = self._functions.build_command(dispatch, command)
-            return build_job(dispatch, command, directory, self._job_env, self._secrets_dir)
+            return build_job(dispatch, command, directory, env, self._secrets_dir)
 
         if spec.function is None and not spec.secrets and self._external is None:  # No file has to be read.
             return build()

@@ -48,7 +48,8 @@ from warrener.core.ids import RunId, RunIdempotencyKey, TaskRef, get_creation_ke
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
 from warrener.core.site_location import SiteLocation
-from warrener.core.task_states import IN_FLIGHT_STATES, DeferredWaitType, TaskState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, DeferredWaitType, TaskState
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
     BaseQueries,
@@ -313,6 +314,43 @@ class RunQueries(BaseQueries):
         """Return the names of the targets that unfinished runs have chosen for their jobs."""
         query = select(runs.c.target).where(runs.c.finished_at.is_(None), runs.c.target.is_not(None)).distinct()
         return set(self._connection.scalars(query))
+
+    def list_active_env_ids(self) -> set[str]:
+        """Return the values of `env_id` among the unfinished runs."""
+        query = select(runs.c.env_id).where(runs.c.finished_at.is_(None), runs.c.env_id.is_not(None)).distinct()
+        return set(self._connection.scalars(query))
+
+    def list_needing_env(self) -> Sequence[RunRow]:
+        """Return the active runs of local commands that may still start jobs on the target `local`."""
+        may_start_jobs = select(tasks.c.n).where(
+            tasks.c.run == runs.c.id,
+            tasks.c.kind.in_([TaskKind.JOB, TaskKind.WORKFLOW]),
+            tasks.c.state.not_in(sorted(FINAL_TASK_STATES)),
+        )
+        query = select(runs.c.id).where(
+            runs.c.finished_at.is_(None),
+            runs.c.paused_at.is_(None),
+            runs.c.state != RunState.CANCELLING,
+            runs.c.env_id.is_not(None),
+            runs.c.target.is_(None),
+            or_(runs.c.state == RunState.ACCEPTED, may_start_jobs.exists()),
+        )
+        return [*self.load(self._connection.scalars(query).all()).values()]
+
+    def list_waiting_for_env(self, env_id: str) -> Sequence[RunRow]:
+        """Return the unfinished runs that were paused for lack of these variables."""
+        query = select(runs.c.id).where(runs.c.finished_at.is_(None), runs.c.env_id == env_id, runs.c.waits_for_env)
+        return [*self.load(self._connection.scalars(query).all()).values()]
+
+    def set_env(self, run: RunId, env_id: str | None, *, is_waiting: bool) -> None:
+        """Set a run's `env_id` and `waits_for_env`, which schedulers never change."""
+        self._connection.execute(runs.update().where(runs.c.id == run).values(env_id=env_id, waits_for_env=is_waiting))
+
+    def set_paused(self, run: RunId, now: datetime) -> None:
+        """Mark a run as paused. This is only allowed while no scheduler is running."""
+        self._connection.execute(
+            runs.update().where(runs.c.id == run, runs.c.paused_at.is_(None)).values(paused_at=now)
+        )
 
     def count_unfinished_by_state(self) -> dict[str, int]:
         """Return the number of unfinished runs in each state."""

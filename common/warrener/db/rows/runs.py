@@ -120,6 +120,10 @@ class RunRow:
     """The administrator or the service account that submitted the run on behalf of its owner."""
     continues: RunId | None = None
     """For a linked run, the earlier run that it continues with another definition or other parameters."""
+    env_id: str | None = None
+    """The random ID under which a local server keeps the environment variables of a top-level run's command."""
+    waits_for_env: bool | None = None
+    """Whether a local server has paused the run because those variables were lost in a restart."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

@@ -11,10 +11,18 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext, suppres
 from typing import TYPE_CHECKING, Any
 
 from warrener.client.state_directory import TOUCH_INTERVAL_S, ControlConnection, ServerClaim
-from warrener.core.errors import ConflictError, InvalidRequestError, WarrenerError, describe_error, flatten_exceptions
+from warrener.core.errors import (
+    ConflictError,
+    InvalidRequestError,
+    StoreUnavailableError,
+    WarrenerError,
+    describe_error,
+    flatten_exceptions,
+)
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
+    from warrener_services.cli.launch.command_envs import CommandEnvStore
     from warrener_services.cli.launch.target_workers import TargetWorkers
 
 _DETACHED_POLL_S = 0.5
@@ -44,6 +52,10 @@ class ControlServer:
         self._waits_for_all_runs = self._is_replaced = self._is_stopping = False
         self._changed, self._is_ready = asyncio.Event(), asyncio.Event()
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
+        self._env_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
+        self._env_ids: dict[ControlConnection, set[str]] = {}
+        self.envs: CommandEnvStore | None = None
+        """The variables of commands. A read-only server has none."""
         self.targets: frozenset[str] = frozenset()
         self.default_target: str | None = None
         self.configured_target = ""
@@ -91,6 +103,9 @@ class ControlServer:
             await self._is_ready.wait()
             self._keep(runs)
             self._announce_action()
+            if self.envs is not None:  # A browser has no variables, so the server's own replace any that are missing.
+                with suppress(StoreUnavailableError):  # The request then fails for the same reason.
+                    await self.envs.supply(runs, None, resume=False)
             yield True
         finally:
             self._action_count -= 1
@@ -185,6 +200,22 @@ class ControlServer:
             while True:
                 replies.create_task(reply(*await self._target_requests.get()))
 
+    async def serve_env_requests(self) -> None:
+        """Process the messages about the environment variables of clients in their order, until cancelled."""
+        while True:
+            client, request = await self._env_requests.get()
+            reply: dict[str, Any] = {"supplied": True}
+            try:
+                if self.envs is not None and "env" in request:
+                    in_use = {env_id for ids in self._env_ids.values() for env_id in ids}
+                    await self.envs.add(request["env_id"], request["env"], in_use | {request["env_id"]})
+                elif self.envs is not None:
+                    await self.envs.supply(request["supply"], request["env_id"], resume=request["resume"])
+            except WarrenerError as error:
+                reply = {"error": str(error)}
+            if "supply" in request:
+                client.send(**reply)
+
     async def _is_needed(self, has_unfinished: UnfinishedCheck) -> bool:
         self._changed.clear()
         if self._is_replaced:
@@ -246,6 +277,9 @@ class ControlServer:
                 self._keep(message["keep"])
             if "target" in message:
                 self._target_requests.put_nowait((client, message))
+            if "env_id" in message:
+                self._env_ids.setdefault(client, set()).add(message["env_id"])
+                self._env_requests.put_nowait((client, message))
             if "watch" in message:
                 self._add_watcher(client, can_replace=message["can_replace"])
             if "stop" in message and self._claim.record.mode == "read-only":
@@ -255,5 +289,6 @@ class ControlServer:
             asyncio.get_running_loop().remove_reader(client.socket.fileno())
             self._clients.discard(client)
             self._watchers.pop(client, None)
+            self._env_ids.pop(client, None)
             self._leaving.append(client)
             self._changed.set()

@@ -54,6 +54,7 @@ from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.sockets import MAX_PATH_BYTES
 from warrener.runtime.ui_address import find_ui_url
 from warrener.scheduling.placement.resources import MIB
+from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import keep_reserve
 from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name
@@ -394,6 +395,7 @@ async def _run_services(
         end_service_imports()
         targets = TargetWorkers(without_health, store)
         if mode != "read-only":
+            control.envs = await start_command_envs(store)
             await targets.add_default(check=mode == "up")
         service_tasks = [services.create_task(run_service(name), name=name) for name in service_names]
         service_tasks.append(services.create_task(_announce_when_ready(settings, local.slots, store, control, started)))
@@ -404,7 +406,7 @@ async def _run_services(
             worker_tasks += [workers.create_task(app.serve(local), name=app.app) for app in apps]
             worker_tasks += [workers.create_task(_run_plugin_worker(local, item)) for item in plugin_workers]
             worker_tasks += [workers.create_task(control.serve_target_requests(targets))]
-            worker_tasks += [workers.create_task(targets.serve_files())]
+            worker_tasks += map(workers.create_task, (control.serve_env_requests(), targets.serve_files()))
             worker_tasks += [workers.create_task(targets.run(started["scheduler"]))] if worker_names else []
             try:
                 await control.serve(partial(_is_busy, store, targets))
@@ -608,7 +610,7 @@ def format_banner(
         "  warrener runs                    list runs",
         "  warrener --help                  list all commands",
         "",
-        "Press Ctrl-C to stop. Accepted runs continue at the next start.",
+        "Press Ctrl-C to stop. After the next start, `warrener why RUN` says if a run needs to be resumed.",
     ]
 
 

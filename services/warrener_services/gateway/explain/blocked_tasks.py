@@ -205,10 +205,21 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explana
     return Explanation(summary, f"It is waiting for {listed} to finish.")
 
 
+def explain_missing_env(run: RunRow) -> Explanation | None:
+    """Explain a paused run, if a local server has paused it because it lacks the variables of the run's command."""
+    if not run.waits_for_env:
+        return None
+    return Explanation(
+        "Waiting for environment variables",
+        "The server has restarted, and the environment variables of the run's command are never stored. "
+        f"To continue with those of your shell, repeat that command or use `warrener resume {run.id}`.",
+    )
+
+
 def _explain_pause(run: RunRow, now: datetime) -> Explanation | None:
     if run.paused_at is None:
         return None
-    return Explanation(
+    return explain_missing_env(run) or Explanation(
         "Its run is paused",
         f"Its run has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`.",
     )

@@ -31,6 +31,7 @@ from warrener_services.gateway.explain.blocked_tasks import (
     RunExplanationContext,
     explain_deferred,
     explain_event_wait,
+    explain_missing_env,
     explain_waiting,
     load_run_explanation_context,
 )
@@ -263,7 +264,7 @@ def explain_run_state(
             f"It {_FINAL_STATE_TEXT.get(run.state, 'ended')} at {format_time(run.finished_at, now)}; {hint}.",
         )
     if run.paused_at is not None:
-        return Explanation(
+        return explain_missing_env(run) or Explanation(
             "Paused until someone resumes it",
             f"It has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`.",
         )

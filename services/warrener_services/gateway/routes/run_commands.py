@@ -94,7 +94,7 @@ async def _start_linked_run(gateway: GatewayContext, prefix: str, request: Rerun
         gateway, old, definition, kept | request.params, max_parallel=old.max_parallel, note=request.reason
     )
     (row,), caller = submission.rows, current_access.get().caller
-    row.continues = old.id
+    row.continues, row.env_id = old.id, old.env_id  # A local command has just given the old run its own variables.
     row.submitted_by = None if caller.is_built_in or caller.user == old.owner else caller.user
     await admit_submission(gateway, submission)
     return RunCommandResponse(**dict(build_run_view(row)))

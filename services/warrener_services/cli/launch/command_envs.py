@@ -1,0 +1,170 @@
+"""Keeps the environment variables of the commands that have started runs on a local server, in memory only.
+
+A command sends its variables over the control socket, which only the same user can reach, under a random ID. It puts
+that ID into its submissions, and the database stores nothing else (`RunRow.env_id`). Child runs use the ID of their
+top-level run. The job workers are in the server's process, and look the variables up here.
+
+A new server has no variables. It therefore pauses the runs that need them, so that their jobs do not occupy slots while
+they wait. Such a run continues when its command reconnects, or when another command acts on it and so supplies its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+
+from warrener.core.errors import ConflictError, NotFoundError, StoreUnavailableError
+from warrener.core.ids import RunId
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.db.rows.runs import RunRow
+
+_MAX_CACHED_RUNS = 10_000
+_MIN_PRUNED_ENVS = 100
+_RETRY_DELAY_S = 1.0
+
+
+class CommandEnvStore:
+    """The variables of local commands, by their IDs."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._envs: dict[str, Mapping[str, str]] = {}
+        self._env_ids: dict[RunId, str | None] = {}
+        self._changed = asyncio.Event()
+        self._prune_at = _MIN_PRUNED_ENVS
+
+    async def pause_runs(self) -> None:
+        """Pause the runs whose variables were lost with the previous server. Call this before the scheduler starts."""
+
+        def write(tx: Transaction) -> None:
+            for run in tx.runs.list_needing_env():
+                tx.runs.set_env(run.id, run.env_id, is_waiting=True)
+                pending = [run.id]
+                while pending:
+                    # With this, `resume` is accepted even before the scheduler has processed the command.
+                    tx.runs.set_paused(current := pending.pop(), datetime.now(UTC))
+                    _add_command(tx, current, "pause", "the server has restarted, and lacks the run's variables")
+                    pending += tx.runs.list_active_children(current)
+
+        await self._store.transact(write)
+
+    async def add(self, env_id: str, variables: Mapping[str, str], in_use: Collection[str]) -> None:
+        """Keep a command's variables, and resume the runs that have waited for them.
+
+        Args:
+            env_id: The ID that the command has chosen.
+            variables: The command's environment variables.
+            in_use: The IDs of all connected commands. Other variables are kept only for unfinished runs.
+        """
+        self._envs[env_id] = variables
+        self._announce_change()
+
+        def resume(tx: Transaction) -> None:
+            for run in tx.runs.list_waiting_for_env(env_id):
+                _assign(tx, run, env_id, resume=True)
+
+        if await self._store.read(lambda tx: tx.runs.list_waiting_for_env(env_id)):
+            await self._store.transact(resume)
+        if len(self._envs) > self._prune_at:
+            needed = {*in_use, *await self._store.read(lambda tx: tx.runs.list_active_env_ids())}
+            self._envs = {key: value for key, value in self._envs.items() if key in needed}
+            self._prune_at = 2 * len(self._envs) + _MIN_PRUNED_ENVS
+
+    async def supply(self, references: Sequence[str], env_id: str | None, *, resume: bool) -> None:
+        """Give other variables to those of some runs that lack theirs, or that have finished and may be rerun.
+
+        Args:
+            references: The runs, as a user would name them.
+            env_id: The ID of a command's variables. `None` stands for the server's, which replace only missing ones.
+            resume: Whether to resume a run that `pause_runs` has paused.
+        """
+        from warrener_services.gateway.queries.runs import find_run
+
+        def find(tx: Transaction) -> list[RunRow]:
+            runs = []
+            for reference in references:
+                with suppress(NotFoundError, ConflictError):  # The gateway reports this.
+                    runs.append(_get_root(tx, find_run(tx, reference)))
+            return [
+                run
+                for run in runs
+                if run.env_id not in (None, env_id) and (run.env_id not in self._envs or (env_id and run.finished_at))
+            ]
+
+        def write(tx: Transaction) -> None:
+            for run in find(tx):
+                _assign(tx, run, env_id, resume=resume)
+
+        if await self._store.read(find):
+            await self._store.transact(write)
+            self._env_ids = {}
+            self._announce_change()
+
+    async def get(self, run: RunId, report_wait: Callable[[str], None]) -> Mapping[str, str] | None:
+        """Wait for the variables of a run's command, and return them, or `None` if no command has started the run."""
+        has_waited = False
+        while True:
+            changed = self._changed
+            try:
+                env_id = await self._get_env_id(run)
+            except StoreUnavailableError:
+                await asyncio.sleep(_RETRY_DELAY_S)
+                continue
+            if env_id is None or env_id in self._envs:
+                if has_waited:
+                    report_wait("")
+                return None if env_id is None else self._envs[env_id]
+            has_waited = True
+            report_wait(
+                "the server has restarted, and lacks the environment variables of the run's command; "
+                f"repeat that command, or use `warrener pause {run}` and then `warrener resume {run}`"
+            )
+            await changed.wait()
+
+    async def _get_env_id(self, run: RunId) -> str | None:
+        if len(self._env_ids) > _MAX_CACHED_RUNS:
+            self._env_ids = {}
+        known = self._env_ids  # If `supply` replaces the cache meanwhile, the old result does not get into the new one.
+        if run not in known:
+            known[run] = await self._store.read(partial(_read_env_id, run))
+        return known[run]
+
+    def _announce_change(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+
+async def start_command_envs(store: Store) -> CommandEnvStore:
+    """Create the store for a server that is starting. The workers that the current task starts later will use it."""
+    from warrener_services.job_submission.inherited_env import COMMAND_ENV_LOOKUP
+
+    envs = CommandEnvStore(store)
+    COMMAND_ENV_LOOKUP.set(envs.get)
+    await envs.pause_runs()
+    return envs
+
+
+def _read_env_id(run: RunId, tx: Transaction) -> str | None:
+    row = tx.runs.load([run]).get(run)
+    return None if row is None else _get_root(tx, row).env_id
+
+
+def _get_root(tx: Transaction, run: RunRow) -> RunRow:
+    while run.parent is not None and (parent := tx.runs.load([run.parent]).get(run.parent)):
+        run = parent
+    return run
+
+
+def _assign(tx: Transaction, run: RunRow, env_id: str | None, *, resume: bool) -> None:
+    tx.runs.set_env(run.id, env_id, is_waiting=False)
+    if resume and run.waits_for_env and run.paused_at is not None:
+        _add_command(tx, run.id, "resume", "a command has supplied the run's variables")
+
+
+def _add_command(tx: Transaction, run: RunId, action: CommandAction, reason: str) -> None:
+    tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, action, datetime.now(UTC), reason)])))

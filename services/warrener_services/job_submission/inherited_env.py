@@ -1,0 +1,50 @@
+"""Determines the environment variables that a job inherits: those of its run's command, or else the worker's."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
+
+from warrener.core.ids import RunId
+from warrener.messages.dispatches import Dispatch
+from warrener.targets.host_checks import get_base_env
+
+CommandEnvLookup = Callable[[RunId, Callable[[str], None]], Awaitable[Mapping[str, str] | None]]
+"""Waits for the variables of the command that started a run, and returns them, or `None` if no command did."""
+
+COMMAND_ENV_LOOKUP: ContextVar[CommandEnvLookup | None] = ContextVar("command_env_lookup", default=None)
+"""A local server sets this for the workers in its process. A fleet's workers never see a command's variables."""
+
+_BATCH_SYSTEM_PATTERN = re.compile(r"SLURM_.*|TMPDIR|HOSTNAME|XDG_RUNTIME_DIR|\w+_VISIBLE_DEVICES")
+
+
+class InheritedEnv:
+    """Provides the variables that jobs inherit.
+
+    Args:
+        inherit_all: The setting `inherit_env`. If it is false, jobs inherit only a few variables such as `PATH`.
+        is_remote: Whether jobs run on another host, where they get that host's variables instead.
+    """
+
+    def __init__(self, *, inherit_all: bool = False, is_remote: bool = False) -> None:
+        self._inherit_all = inherit_all
+        self._own = {} if is_remote else get_base_env(inherit_all=inherit_all)
+        self._lookup = None if is_remote else COMMAND_ENV_LOOKUP.get()
+
+    async def get(self, dispatch: Dispatch, report_wait: Callable[[str], None]) -> Mapping[str, str]:
+        """Return the variables that an attempt's job inherits.
+
+        After a restart of the server, this waits until a command supplies them again. Do not call it for a job that is
+        already running.
+        """
+        found = None if self._lookup is None else await self._lookup(dispatch.run, report_wait)
+        return self._own if found is None else get_base_env(found, inherit_all=self._inherit_all)
+
+    def select_overrides(self, variables: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the part of a result of `get` that an `EnvironmentProvidingTarget` does not pass on by itself."""
+        return {
+            name: value
+            for name, value in variables.items()
+            if value != self._own.get(name) and not _BATCH_SYSTEM_PATTERN.fullmatch(name)
+        }
