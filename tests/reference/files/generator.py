@@ -1,0 +1,335 @@
+"""Draws projects: source files, a workflow of real commands, and edits of both. Imports nothing from the product."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from random import Random
+from typing import Any
+
+SAMPLE = "{{ sample }}"
+LARGE_BYTES = 17 * 2**20
+_SIZES_BYTES = (0, 1, 300, 300, 300, 5_000, 300_000, 1_200_000)
+_MODES = (0o644, 0o644, 0o644, 0o600, 0o755, 0o444)
+_SAMPLE_NAMES = ("a", "b c", "d.1", "e", "f")
+_SCRIPTS = {
+    "scripts/sum.sh": 'source scripts/lib.sh\necho "$label" {n}\ncksum\n',
+    "scripts/lib.sh": "label=lib{n}\n",
+    "scripts/tool": "#!/bin/sh\necho tool {n}\nwc -c\n",
+    "scripts/size.py": "import sys\nimport helper\nprint({n}, helper.N, len(sys.stdin.buffer.read()))\n",
+    "scripts/helper.py": "N = {n}\n",
+}
+
+
+@dataclass(frozen=True)
+class Source:
+    """A file of the user, whose content is `text` repeated up to `size_bytes`."""
+
+    text: str
+    size_bytes: int
+    mode: int
+    mtime_s: int
+
+    @property
+    def content(self) -> bytes:
+        return (self.text.encode() * (self.size_bytes // len(self.text) + 1))[: self.size_bytes]
+
+
+@dataclass
+class Task:
+    """A command. Paths that end with a slash are directories, and a task with `SAMPLE` in its output is a map.
+
+    Attributes:
+        name: The task's name.
+        command: A bash script, in which `$V` is the version.
+        output: The path that the command writes.
+        inputs: The declared inputs.
+        undeclared: The other paths that it reads: project files that it names, and outputs of the tasks in `needs`.
+        needs: The declared dependencies.
+        declares_output: Whether the workflow lists the output.
+        has_for_each: Whether a map has its own glob. Otherwise it follows the map that writes its input.
+        may_be_temporary: Whether the workflow would be valid with `is_temporary`.
+        is_temporary: Whether the output is listed in `temporary`.
+        version: A number that edits of the workflow change.
+    """
+
+    name: str
+    command: str
+    output: str
+    inputs: list[str] = field(default_factory=list)
+    undeclared: list[str] = field(default_factory=list)
+    needs: list[str] = field(default_factory=list)
+    declares_output: bool = True
+    has_for_each: bool = False
+    may_be_temporary: bool = True
+    is_temporary: bool = False
+    version: int = 1
+
+    @property
+    def is_map(self) -> bool:
+        return SAMPLE in self.output
+
+    @property
+    def script(self) -> str:
+        return f"export LC_ALL=C\nV={self.version}\n{self.command}\n"
+
+
+class Project:
+    """The present state of a project. `tasks` is in an order in which they can run."""
+
+    def __init__(self, seed: int) -> None:
+        self.seed, self._random = seed, Random(f"project {seed}")
+        self.sources: dict[str, Source] = {}
+        self.tasks: list[Task] = []
+        self.publish: list[str] = []
+        self._edit_count = 0
+        self._files, self._directories = ["ref/table.txt"], ["ref/", "data/"]
+        self._create_sources()
+        for _ in range(self._random.randint(2, 3)):
+            self._add_step()
+        self._choose_published(self.tasks)
+
+    @property
+    def samples(self) -> list[str]:
+        return sorted(path[5:-4] for path in self.sources if path.startswith("data/"))
+
+    def format_workflow(self, switch_prefix: str) -> dict[str, Any]:
+        """Return the workflow's definition.
+
+        After its work, each command looks for files whose paths start with `switch_prefix`. They make it wait, or spoil
+        its output and fail. No file has the prefix itself as its path, so the switches are not inputs.
+        """
+        tasks = {}
+        for task in self.tasks:
+            switch = f'"$S-{task.name}"{SAMPLE if task.is_map else ""}'
+            debris = f"{task.output}debris" if task.output.endswith("/") else task.output
+            fields = {
+                "for_each": "data/{sample}.txt" if task.has_for_each else None,
+                "needs": task.needs,
+                "inputs": task.inputs,
+                "outputs": [task.output] if task.declares_output else None,
+                "temporary": task.is_temporary,
+                "shell": f"{task.script}S={switch_prefix}\n"
+                f'while test -e {switch}.hold; do : > "$S-reached"; sleep 0.05; done\n'
+                f"if test -e {switch}.fail; then rm -f {debris}; echo debris > {debris}; exit 17; fi\n",
+            }
+            tasks[task.name] = {name: value for name, value in fields.items() if value}
+        return {"workflow": f"project{self.seed}", "publish": self.publish, "tasks": tasks}
+
+    def edit_source(self) -> str:
+        """Change one source file that a task reads, and return its path."""
+        random = self._random
+        read = tuple(path.partition("{")[0] for task in self.tasks for path in (*task.inputs, *task.undeclared))
+        path = random.choice([path for path in self.sources if path.startswith(read)] or ["ref/table.txt"])
+        old = self.sources[path]
+        if path in _SCRIPTS:
+            text = _SCRIPTS[path].format(
+                n=random.choice([n for n in range(3) if _SCRIPTS[path].format(n=n) != old.text])
+            )
+            new = Source(text, len(text), old.mode, self._draw_mtime())
+        elif path.startswith("notes/"):
+            # A change of time alone reruns nothing, so a file whose time is read never returns to an earlier content.
+            self._edit_count += 1
+            new = Source(f"{self.seed} edit {self._edit_count}\n", 100, old.mode, self._draw_mtime())
+        else:
+            other_text = random.choice([text for text in map(self._format_line, range(3)) if text != old.text])
+            new = random.choice(
+                [
+                    replace(old, text=other_text),  # The same size and time, as after `cp -p` or `rsync -t`.
+                    replace(old, text=other_text, size_bytes=old.size_bytes + 70, mtime_s=self._draw_mtime()),
+                    replace(old, mode=random.choice([mode for mode in _MODES if mode != old.mode])),
+                    replace(old, mtime_s=self._draw_mtime()),
+                    self._draw_source(),
+                ]
+            )
+        self.sources[path] = new
+        return path
+
+    def edit_samples(self) -> str:
+        """Add, remove or rename a sample, and return its path."""
+        random, samples = self._random, self.samples
+        unused = [name for name in _SAMPLE_NAMES if name not in samples]
+        if unused and (len(samples) == 1 or random.random() < 0.4):
+            self.sources[path := f"data/{random.choice(unused)}.txt"] = self._draw_source()
+            return path
+        removed = self.sources.pop(path := f"data/{random.choice(samples)}.txt")
+        if unused and random.random() < 0.3:
+            self.sources[f"data/{random.choice(unused)}.txt"] = removed
+        return path
+
+    def edit_workflow(self) -> str:
+        """Change a command, add tasks, or change whether an output is temporary, and return the task's name."""
+        task, choice = self._random.choice(self.tasks), self._random.random()
+        if choice < 0.3:
+            count = len(self.tasks)
+            self._add_step()
+            self._choose_published(self.tasks[count:])
+            return self.tasks[-1].name
+        if choice < 0.5 and task.may_be_temporary:
+            task.is_temporary = not task.is_temporary
+        else:
+            task.version = task.version % 2 + 1  # A second edit returns to results that the cache has.
+        return task.name
+
+    def _format_line(self, variant: int) -> str:
+        return f"{variant} of project {self.seed} {'.' * 60}\n"
+
+    def _draw_mtime(self) -> int:
+        return self._random.randrange(1_000_000_000, 1_600_000_000)
+
+    def _draw_source(self) -> Source:
+        """Draw from few texts and sizes, so that equal contents with different modes and times are common."""
+        random = self._random
+        line = self._format_line(random.randrange(3))
+        return Source(line, random.choice(_SIZES_BYTES), random.choice(_MODES), self._draw_mtime())
+
+    def _create_sources(self) -> None:
+        random, sources = self._random, self.sources
+        samples = [f"data/{name}.txt" for name in random.sample(_SAMPLE_NAMES, random.randint(2, 3))]
+        for path in (*samples, "ref/table.txt", "ref/.hidden", "ref/sub dir/deep.txt", "ledger.txt"):
+            sources[path] = self._draw_source()
+        if random.random() < 0.2:
+            for path in ("ref/table.txt", samples[0]):
+                sources[path] = replace(sources[path], size_bytes=LARGE_BYTES)
+        sources["ref/twin.txt"] = replace(sources["ref/table.txt"], mode=0o750, mtime_s=self._draw_mtime())
+        for name in "xyz":
+            sources[f"notes/{name}.txt"] = Source(self._format_line(0), 100, 0o644, self._draw_mtime())
+        for path, template in _SCRIPTS.items():
+            text = template.format(n=0)
+            sources[path] = Source(text, len(text), 0o755 if text.startswith("#!") else 0o644, self._draw_mtime())
+
+    def _choose_published(self, tasks: list[Task]) -> None:
+        """Publish the outputs that nothing reads and some others, and make some of the rest temporary."""
+        for task in tasks:
+            root = task.output.partition("{")[0]
+            later = self.tasks[self.tasks.index(task) + 1 :]
+            is_read = any(path.startswith(root) for each in later for path in (*each.inputs, *each.undeclared))
+            if not task.declares_output or any(each.output == task.output for each in later):
+                continue
+            if not is_read or self._random.random() < 0.3:
+                self.publish.append(self._random.choice([root, f"{root}*.txt"]) if task.is_map else root)
+                task.may_be_temporary = False
+            else:
+                task.is_temporary = task.may_be_temporary and self._random.random() < 0.5
+
+    def _add_step(self) -> None:
+        steps = [self._add_directory_reader, self._add_directory_writer, self._add_map] * 3
+        steps += [self._add_file_reader] * 2 + [self._add_undeclared] * 2 + [self._add_update, self._add_times]
+        self._random.choice(steps)(f"t{len(self.tasks)}")
+
+    def _add(self, task: Task, *, is_readable: bool = True) -> None:
+        self.tasks.append(task)
+        if is_readable:
+            (self._directories if task.output.endswith("/") else self._files).append(task.output)
+
+    def _pick(self, paths: list[str]) -> str:
+        """Choose an input, with a preference for the latest output, so that tasks form chains."""
+        return self._random.choice([*paths, paths[-1]])
+
+    def _draw_filter(self) -> tuple[str, list[str]]:
+        """Return a command that reads its standard input, and the project files that it uses."""
+        return self._random.choice(
+            [
+                ("cksum", []),
+                ("cat", []),
+                ("gzip -1n", []),  # Without -n, the output would contain the time of the input.
+                ("bash scripts/sum.sh", ["scripts/sum.sh", "scripts/lib.sh"]),
+                ("./scripts/tool", ["scripts/tool"]),
+                ("python3 -S scripts/size.py", ["scripts/size.py", "scripts/helper.py"]),
+            ]
+        )
+
+    def _add_file_reader(self, name: str) -> None:
+        file, output, (program, scripts) = self._pick(self._files), f"{name}.out", self._draw_filter()
+        filtered = (f"{{ {program} < {file}; echo $V; }} > {output}", scripts)
+        command, named = self._random.choice(
+            [
+                filtered,
+                filtered,
+                (f"{{ stat -c '%a %s %F' {file}; echo $V; }} > {output}", []),
+                (f"cp -a {file} {output}; chmod u+w {output}; echo $V >> {output}", []),
+                (f"ln {file} {output}", []),
+            ]
+        )
+        self._add(Task(name, command, output, [file], named))
+
+    def _add_directory_reader(self, name: str, directory: str = "") -> None:
+        directory, output = directory or self._pick(self._directories), f"{name}.out"
+        command = self._random.choice(
+            [
+                f"find {directory} -type f -exec cksum {{}} + | sort",
+                f"find {directory} -type f -printf '%p %m %s\\n' -o -printf '%p %y\\n' | sort",
+                f"tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -cf - {directory}",
+                f"{{ grep -rac project {directory} || test $? = 1; }} | sort",
+            ]
+        )
+        self._add(Task(name, f"{{ {command}; echo $V; }} > {output}", output, [directory]))
+
+    def _add_directory_writer(self, name: str) -> None:
+        directory, file = self._pick(self._directories), self._pick(self._files)
+        edit = (
+            f'find {name} ! -type d | sort | while read -r f; do test -L "$f" || chmod u+w "$f"; echo $V >> "$f"; done'
+        )
+        copy = (f"cp -r {directory} {name}\n{edit}", directory)
+        command, path = self._random.choice(
+            [
+                copy,
+                copy,
+                (f"mkdir {name}; {{ head -c 900 {file}; echo; }} | split -b $((100 * V)) - {name}/part-", file),
+                (f"mkdir -p {name}/empty {name}/v$V; cksum < {file} > {name}/v$V/sum; : > {name}/nothing", file),
+                (f"mkdir {name}; cksum < {file} > {name}/v$V; ln -s v$V {name}/latest", file),
+            ]
+        )
+        self._add(Task(name, command, f"{name}/", [path]))
+        if self._random.random() < 0.5:
+            self._add_directory_reader(f"{name}read", f"{name}/")
+
+    def _add_map(self, name: str) -> None:
+        path = f"data/{SAMPLE}.txt"
+        for stage in (name, f"{name}next")[: self._random.choice([1, 1, 2])]:
+            (program, scripts), output = self._draw_filter(), f"{stage}/{SAMPLE}.txt"
+            shared = [self._pick(self._files)] if self._random.random() < 0.3 else []
+            command = f"{{ {program} < {path}; {''.join(f'cksum {file}; ' for file in shared)}echo $V; }} > {output}"
+            self.tasks.append(Task(stage, command, output, [path, *shared], scripts, has_for_each=stage == name))
+            path = output
+        if self._random.random() < 0.5:
+            self._add_directory_reader(f"{name}all", f"{stage}/")
+        else:
+            command = f"{{ cksum {stage}/*.txt; echo $V; }} > {name}.out"
+            self._add(Task(f"{name}all", command, f"{name}.out", [f"{stage}/*.txt"]))
+
+    def _add_update(self, name: str) -> None:
+        if self._random.random() < 0.3 and "ledger.txt" not in self._files:
+            path = "ledger.txt"
+        else:
+            file, path = self._pick(self._files), f"{name}.out"
+            self.tasks.append(Task(name, f"{{ cat {file}; echo $V; }} > {path}", path, [file], may_be_temporary=False))
+        command = f"chmod u+w {path}; echo update $V >> {path}"
+        self._add(Task(f"{name}update", command, path, [path], may_be_temporary=False))
+
+    def _add_times(self, name: str) -> None:
+        directory = "notes/"
+        if self._random.random() < 0.4:
+            directory, file = f"{name}/", self._pick(self._files)
+            command = (
+                f"mkdir {name}; for f in a b c; do cat {file} > {name}/$f; done\n"
+                f"chmod 755 {name}/a; chmod 400 {name}/b\n"
+                f"touch -d @1200000000 {name}/a; touch -d @1300000000 {name}/b; touch -d @1100000000 {name}/c"
+            )
+            self._add(Task(name, command, directory, [file]))
+        command = f"{{ ls -t {directory}; stat -c '%n %a %Y' {directory}*; echo $V; }} > {name}.out"
+        self._add(Task(f"{name}times", command, f"{name}.out", [directory]))
+
+    def _add_undeclared(self, name: str) -> None:
+        """Add a job that declares no files, perhaps a second that changes its files, and a job that reads them."""
+        directory, last, (program, scripts) = f"{name}/", name, self._draw_filter()
+        fields: dict[str, Any] = {"declares_output": False, "may_be_temporary": False}
+        command = (
+            f"mkdir -p {name}; {program} < ref/table.txt > {name}/v$V-$(wc -c < ref/table.txt); echo $V > {name}/log"
+        )
+        self.tasks.append(Task(name, command, directory, undeclared=["ref/table.txt", *scripts], **fields))
+        if self._random.random() < 0.4:
+            last, command = f"{name}change", f"echo changed $V >> {name}/log"
+            self.tasks.append(Task(last, command, directory, undeclared=[directory], needs=[name], **fields))
+        reader = Task(f"{name}read", f"{{ cksum {name}/*; echo $V; }} > {name}.out", f"{name}.out", needs=[last])
+        (reader.inputs if self._random.random() < 0.5 else reader.undeclared).append(directory)
+        self._add(reader)

@@ -1,0 +1,91 @@
+"""Plain execution: bash runs the commands in order, each in a directory with copies of its inputs."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shlex
+import shutil
+import stat
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.reference.files.generator import SAMPLE, Project, Source
+
+
+class FileState(NamedTuple):
+    """What is compared of a published file. `start` only makes a difference easier to understand."""
+
+    size_bytes: int
+    mode: str
+    digest: str
+    start: bytes
+
+
+class PlainResults(NamedTuple):
+    """The published files by path, and the paths of all files that the tasks have written."""
+
+    published: dict[str, FileState]
+    outputs: list[str]
+
+
+def write_source(path: Path, source: Source) -> None:
+    """Write a source file. An existing file keeps its inode, so that any hard link to it changes too."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if path.exists():
+        path.chmod(0o600)
+    path.write_bytes(source.content)
+    path.chmod(source.mode)
+    os.utime(path, (source.mtime_s, source.mtime_s))
+
+
+def read_tree(root: Path) -> dict[str, FileState]:
+    """Return the files below a directory. A symbolic link counts as the file that it points to."""
+    files = {}
+    for path in sorted(root.rglob("*")):
+        if path.is_file():
+            content, mode = path.read_bytes(), f"{stat.S_IMODE(path.stat().st_mode):o}"
+            digest = hashlib.sha256(content).hexdigest()[:16]
+            files[str(path.relative_to(root))] = FileState(
+                len(content), mode, digest, content[:200].replace(b"\0", b"")
+            )
+    return files
+
+
+def run_plain(project: Project, parent: Path) -> PlainResults:
+    """Run a project from nothing, in a temporary directory below `parent`."""
+    with tempfile.TemporaryDirectory(dir=parent) as temporary:
+        sources, outputs, work, results = (Path(temporary, name) for name in ("sources", "outputs", "work", "results"))
+        for path, source in project.sources.items():
+            write_source(sources / path, source)
+        for task in project.tasks:
+            for sample in project.samples if task.is_map else [""]:
+                output = task.output.replace(SAMPLE, sample)
+                (work / output).parent.mkdir(parents=True)
+                for path in (*task.inputs, *task.undeclared):
+                    pattern = path.replace(SAMPLE, sample)
+                    assert _copy(pattern, outputs, work) or _copy(pattern, sources, work), f"{pattern} is missing"
+                script = task.script.replace(SAMPLE, shlex.quote(sample))
+                subprocess.run(["bash", "-euo", "pipefail", "-c", script], cwd=work, check=True)
+                assert _copy(output, work, outputs), f"{task.name} has not written {output}"
+                shutil.rmtree(work)
+        for pattern in project.publish:
+            _copy(pattern, outputs, results)
+        return PlainResults(read_tree(results), [str(path.relative_to(outputs)) for path in outputs.rglob("*")])
+
+
+def _copy(pattern: str, source: Path, destination: Path) -> bool:
+    """Replace the matches of a pattern in `destination`, and return whether there were any."""
+    matches = list(source.glob(pattern.rstrip("/")))
+    for match in matches:
+        copy = destination / match.relative_to(source)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        if match.is_dir():
+            shutil.rmtree(copy, ignore_errors=True)
+            shutil.copytree(match, copy, symlinks=True)
+        else:
+            copy.unlink(missing_ok=True)
+            shutil.copy2(match, copy)
+    return bool(matches)
