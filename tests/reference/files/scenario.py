@@ -26,7 +26,7 @@ from tests.reference.files.plain import read_tree, run_plain, write_source
 
 _WORKFLOW = "workflow.yaml"
 _OWN_RESULT = "results/README"
-_MAX_refusalS = 3
+_MAX_REFUSALS = 3
 _EMBEDDED_EVERY = 10
 
 
@@ -310,7 +310,7 @@ class Scenario:
         if arguments:
             self._note(" ".join(word for word in arguments if word in ("rerun", "--with")))
         command = self._wait(self._start(*arguments)) if arguments else self._run_workflow()
-        for _ in range(_MAX_refusalS):
+        for _ in range(_MAX_REFUSALS):
             if command.exit_code == 0:
                 break
             self._check_user_files()
