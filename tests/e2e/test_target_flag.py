@@ -106,6 +106,14 @@ def test_variant_calling_gives_the_same_results_on_every_target(project: Project
     assert sorted(path.name[0] for path in (project.remote_home / "warrener-jobs").iterdir()) == ["1", "2"]
 
 
+def test_slurm_job_gets_the_variables_of_its_own_command(project: Project) -> None:
+    project.write("first.yaml", tasks={"t": {"shell": 'until [ -e "$HOME/go" ]; do sleep 0.1; done'}})
+    project.write("w.yaml", tasks={"t": {"shell": 'echo "${SLURM_JOB_ID:+slurm} $SEED ${OTHER-unset}" > "$HOME/seen"'}})
+    project.run("warrener", "run", "first.yaml", "--detach", SEED="1", OTHER="1")
+    project.run("warrener", "run", "w.yaml", "--target", "slurm", SEED="2")
+    assert project.read_lines("seen") == ["slurm 2 unset"]
+
+
 def test_queued_job_is_explained_and_leaves_its_id_and_files_across_a_restart(
     project: Project, slurm: SlurmServer
 ) -> None:

@@ -473,7 +473,9 @@ class JobRunner:
         Time in which the job is suspended does not count. With `is_time_reduced`, the batch system grants no time
         beyond the timeout, so the command is stopped early enough for its last checkpoint and its `after` command.
         """
-        self._is_batch_job, self._env = True, {**os.environb, **self._env}
+        unset = self._env.pop(b"WARRENER_UNSET_ENV", b"").split()  # The server has them, but not the run's command.
+        inherited = {name: value for name, value in os.environb.items() if name not in unset}
+        self._is_batch_job, self._env = True, {**inherited, **self._env}
         self._usage.include_batch_job()
         self._preemption = StepPreemptionDetector() if "SLURM_ARRAY_TASK_ID" in os.environ else None
         if is_time_reduced and self._timeout_s is not None:

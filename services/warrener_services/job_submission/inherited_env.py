@@ -42,9 +42,11 @@ class InheritedEnv:
         return self._own if found is None else get_base_env(found, inherit_all=self._inherit_all)
 
     def select_overrides(self, variables: Mapping[str, str]) -> Mapping[str, str]:
-        """Return the part of a result of `get` that an `EnvironmentProvidingTarget` does not pass on by itself."""
-        return {
-            name: value
-            for name, value in variables.items()
-            if value != self._own.get(name) and not _BATCH_SYSTEM_PATTERN.fullmatch(name)
+        """Return what turns the worker's variables, which an `EnvironmentProvidingTarget` passes on, into these."""
+        changed = {
+            name for name, _ in variables.items() ^ self._own.items() if not _BATCH_SYSTEM_PATTERN.fullmatch(name)
         }
+        overrides = {name: variables[name] for name in changed & variables.keys()}
+        if variables and (unset := changed - variables.keys()):
+            overrides["WARRENER_UNSET_ENV"] = " ".join(sorted(unset))
+        return overrides
