@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -191,16 +190,12 @@ def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
     return found
 
 
-def read_mapping(
-    file: str, label: str | None = None, *, is_json: bool = False, is_params: bool = False
-) -> dict[str, Json]:
+def read_mapping(file: str, label: str | None = None, *, is_params: bool = False) -> dict[str, Json]:
     """Read a mapping from a YAML or JSON file.
 
     Args:
         file: The path of the file, or `-` for stdin.
         label: The name of the file in error messages. The default is its path.
-        is_json: Try JSON first, as is appropriate for generated files. A YAML parser changes some characters that are
-            valid in JSON, and rejects others.
         is_params: Whether the file holds parameter values; see `parse_yaml`.
 
     Raises:
@@ -212,14 +207,7 @@ def read_mapping(
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
         raise InvalidRequestError(f"{label}: cannot be read: {reason}") from error
-    value = _parse_json_or_yaml(text, file) if is_json else parse_yaml(text, file, is_params=is_params)[0]
+    value = parse_yaml(text, file, is_params=is_params)[0]
     if not isinstance(value, Mapping):
         raise InvalidRequestError(f"{label}: expected a mapping of names to values")
     return dict(value)
-
-
-def _parse_json_or_yaml(text: str, file: str) -> Json:
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError):
-        return parse_yaml(text, file)[0]

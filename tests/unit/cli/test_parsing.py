@@ -79,8 +79,8 @@ def test_directory_is_rejected_as_workflow_file(tmp_path: Path) -> None:
 
 
 def test_stdin_is_decoded_like_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a": "\\ud83d\\ude00"}'), "utf-8"))
-    assert read_mapping("-", is_json=True) == {"a": "\N{GRINNING FACE}"}
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a": "\xf0\x9f\x98\x80"}'), "utf-8"))
+    assert read_mapping("-") == {"a": "\N{GRINNING FACE}"}
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"workflow: \xff"), "utf-8"))
     with pytest.raises(InvalidWorkflowError, match=r"stdin: is not valid UTF-8 \(byte 10\)"):
         read_definition("-")
