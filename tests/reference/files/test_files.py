@@ -26,7 +26,8 @@ def check_seeds(options: Options, seeds: Iterable[int]) -> None:
 
 
 def test_results_equal_those_of_plain_bash() -> None:
-    check_seeds(Options(), [13, 20, 33])
+    # File times and a killed command; an edit before `rerun`; an edited copy of a large input.
+    check_seeds(Options(), [13, 51, 60])
 
 
 @pytest.mark.slow
