@@ -170,6 +170,7 @@ class FailureCause(StrEnum):
     TIMEOUT = "timeout"  # The attempt exceeded its timeout.
     STAGE = "stage"  # A source is missing or corrupt, a checksum does not match, or a disk is full.
     ENV = "env"  # The environment could not be built.
+    MISSING = "missing"  # Outputs of upstream tasks are in no store. They are created again, without using a retry.
     TEMPLATE = "template"  # A template could not be rendered with the outputs of other tasks.
     BEFORE = "before"  # The job's `before` command failed.
     AFTER = "after"  # The job's `after` command failed.

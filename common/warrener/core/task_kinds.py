@@ -49,7 +49,9 @@ It holds the function's name in workflows and the function itself.
 
 
 RECREATE_SUFFIX, DELETE_SUFFIX = "[recreate]", "[delete][]"
-"""What is appended to a task's name for the tasks that create its temporary outputs again, and that delete them."""
+"""What is appended to a task's name for the tasks that create its outputs again, and that delete temporary ones."""
+INPUTS_SUFFIX, MERGE_SUFFIX = "[inputs][]", "[merge][]"
+"""What is appended to a task's name for the tasks that examine its inputs, and that combine manifests for it."""
 
 PUBLISH_TASK_NAME = "warrener.publish"
 """The name of the stage task that is added to a workflow with `publish`."""

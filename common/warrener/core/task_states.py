@@ -69,12 +69,10 @@ class TaskFlag(IntFlag):
     APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
     CACHE_HIT = 16  # The task succeeded with a cached result.
     HAS_NOTE = 32  # The task succeeded, but its message is a warning, such as a failed data quality check.
-    CACHE_ATTEMPT = 64  # The latest attempt only hashes inputs or restores cached outputs. Users do not see it.
     FORCED = 128  # A user has rerun the task, so it does not take a cached result. Nor do its items or its child run.
-    TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted, or a cache hit had none to restore.
-    TEMPORARY_UNCHECKED = 512  # It is not known whether its temporary outputs still exist.
-    IRREPRODUCIBLE = 1024  # Its temporary outputs were created again with other contents, so it must be rerun.
-    TEMPORARY_HELPER = 2048  # The task only deletes, checks or recreates the temporary outputs of its parent.
+    TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
+    IRREPRODUCIBLE = 1024  # Its missing outputs were created again with other contents, so it must be rerun.
+    HELPER = 2048  # The task only works on the files or the environment of its parent, or of a batch of tasks.
 
 
 class DeferredWaitType(StrEnum):
@@ -83,7 +81,7 @@ class DeferredWaitType(StrEnum):
     AWAITS = "awaits"  # Its `awaits` conditions.
     APPROVAL = "approval"
     CACHE = "cache"  # A cache lookup, or the result of another task with the same cache key.
-    TEMPORARY = "temporary"  # Temporary files that were deleted, and are being created again.
+    FILES = "files"  # Outputs of upstream tasks that are being listed, or created again.
     CALLBACK = "callback"  # The result of a task with `defer`, or of an external job.
     DRIVER = "driver"  # The next request of the program that drives the run.
 

@@ -195,7 +195,7 @@ _RUN_RULE_COLUMNS = (
     "outcome",
     "blocked",
     "cancelled_by_operator",
-    "stale_outputs",
+    "has_files",
 )
 _SUBMISSION_COLUMNS = (
     "task_class",
@@ -305,7 +305,7 @@ _TASK_CHANGES = (
     "wait_type",
     "wait_state",
     "child_run",
-    "cache_attempts",
+    "files",
     "cache_miss",
     "partial_output_dir",
     "partial_output_host",
@@ -319,7 +319,7 @@ _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
 _BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
 _FLAG_COLUMNS = ("flags",)
-_WAIT_COLUMNS = ("wait_type", "wait_state", "child_run", "cache_attempts", "cache_miss")
+_WAIT_COLUMNS = ("wait_type", "wait_state", "child_run", "files", "cache_miss")
 _SPEC_COLUMNS = (
     "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip

@@ -423,7 +423,7 @@ tasks = Table(
     Column("wait_type", Text),  # The `DeferredWaitType` of a deferred task.
     Column("wait_state", Text),  # A `TaskWaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
     Column("child_run", Text),  # The child run for which a deferred task is waiting.
-    Column("cache_attempts", Integer),  # How many of its attempts only hashed or restored files. NULL means none.
+    Column("files", Text),  # The `TaskFiles` of a succeeded task, or of the finished iterations of a loop, as JSON.
     Column("cache_miss", Text),  # Why the task got no cached result.
     Column("partial_output_dir", Text),  # The directory with the files that the failed attempt wrote.
     Column("partial_output_host", Text),

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
@@ -32,6 +31,7 @@ _IGNORED_FIELDS = frozenset(
         "once",
         "inputs",
         "produced",
+        "upstream_outputs",
         "temporary",
         "file_layout",
         "code",
@@ -51,6 +51,8 @@ _PART_BY_FIELD = {
     "args": "arguments",
     "kwargs": "arguments",
     "outputs": "declared outputs",
+    "workdir": "working directory",
+    "input_mode": "working directory",
 }
 """The part that each field of a spec belongs to. All other fields belong to the command."""
 _FILE_PREFIX, _UPSTREAM_PREFIX = "file:", "needs:"
@@ -85,29 +87,13 @@ def render_cached_spec(
     return resolve_spec(without_token, results, eval_budget=eval_budget)
 
 
-def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, Json]) -> bool:
-    """Return whether a worker must hash a task's input files before its key can be computed."""
-    if "function" in body and unresolved_spec["kind"] == TaskKind.JOB:
-        may_name_files = body.get("directory") and body.get("env", {}).keys() - {CACHED_ENV_VAR}
-        return bool(body.get("inputs") or may_name_files)
-    has_files = unresolved_spec["kind"] == TaskKind.JOB and any(map(body.get, ("inputs", "directory", "code")))
-    return has_files and unresolved_spec["data"]["cache"]["key"] == "auto"
-
-
-def has_output_files(kind: str, body: Mapping[str, Json]) -> bool:
-    """Return whether a cache hit may have files to restore. A function job stores a large result as a file."""
-    return kind == TaskKind.JOB and bool(body.get("outputs") or body.get("function"))
-
-
-def compute_task_id(
-    unresolved_spec: Mapping[str, Any], body: Mapping[str, Json], root: RunRow, callers: Sequence[Json]
-) -> str:
+def compute_task_id(unresolved_spec: Mapping[str, Any], root: RunRow, callers: Sequence[Json]) -> str:
     """Return a digest that is the same for a task, or a map item, in every run of its workflow.
 
     The arguments are those of `compute_cache_key`.
     """
     task = [callers, unresolved_spec["task"], unresolved_spec.get("item", {})]
-    return _compute_digest([root.project, root.owner, root.workflow, body.get("directory"), task])[:32]
+    return _compute_digest([root.project, root.owner, root.workflow, task])[:32]
 
 
 def compute_cache_key(
@@ -117,7 +103,8 @@ def compute_cache_key(
     root: RunRow,
     *,
     callers: Sequence[Json],
-    files: Mapping[str, str],
+    input_digest: str,
+    input_parts: Mapping[str, str],
     upstream: Mapping[str, Sequence[str]],
     eval_budget: TemplateCostBudget,
 ) -> CacheKey:
@@ -129,7 +116,8 @@ def compute_cache_key(
         results: The upstream results that its templates refer to.
         root: The top-level run.
         callers: The name, sub-workflow and map item of each task that encloses this one, innermost first.
-        files: The digests of its input files, by path.
+        input_digest: The `digest` of a job's `InputDigests`.
+        input_parts: Their `parts`, which only explain a miss.
         upstream: For each task in `cache.after`, the tickets of the cache entries that hold its results.
         eval_budget: The budget for rendering an explicit key.
 
@@ -150,15 +138,18 @@ def compute_cache_key(
             values |= _group_fields(body)  # The key replaces only what the function cannot see, such as the time.
     values["cache version"] = cache["version"]
     parts = {name: _compute_digest(value)[:32] for name, value in values.items() if value is not None}
-    parts |= {_FILE_PREFIX + name: digest for name, digest in files.items()}
-    task_id = compute_task_id(unresolved_spec, body, root, callers)
+    has_inputs = cache["key"] == "auto" or "function" in body
+    task_id, directory = compute_task_id(unresolved_spec, root, callers), None if has_inputs else body.get("directory")
     scopes: dict[str, Json] = {
         "project": [],
         "owner": [root.owner],
-        "workflow": [root.owner, root.workflow, body.get("directory")],
-        "task": [task_id],
+        "workflow": [root.owner, root.workflow, directory],
+        # The paths of its outputs identify a job, whatever its name and position are.
+        "task": [root.owner, root.workflow, callers] if has_inputs and body.get("outputs") else [task_id, directory],
     }
-    return CacheKey(_compute_digest([root.project, cache["scope"], scopes[cache["scope"]], parts]), task_id, parts)
+    digest = _compute_digest([root.project, cache["scope"], scopes[cache["scope"]], parts, has_inputs and input_digest])
+    files = {_FILE_PREFIX + name: value for name, value in input_parts.items() if has_inputs}
+    return CacheKey(digest, task_id, parts | files)
 
 
 def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
@@ -172,7 +163,11 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
         parts["code"] = body.get("fingerprint") or body.get("code")
     if _RESOURCE_ENV_VAR_PATTERN.search(json.dumps(parts)):
         parts["resources"] = body.get("resources")
-    return parts
+    if not body.get("directory"):
+        return parts
+    # The workflow's directory can be moved. Its files count by their contents.
+    prefix = json.dumps(f"{body['directory']}/")[1:-1]
+    return {name: json.dumps(part, sort_keys=True).replace(prefix, "\0") for name, part in parts.items()}
 
 
 def _get_relevant_value(field: str, value: Json) -> Json:

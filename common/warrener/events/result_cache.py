@@ -20,6 +20,7 @@ from warrener.events.wait_conditions import (
     load_only_condition,
     with_progress,
 )
+from warrener.messages.files import parse_task_files
 
 _MIN_RETENTION = timedelta(hours=1)
 """The minimum time a result is kept, so that the tasks already waiting for it get it however short its `ttl` is."""
@@ -30,7 +31,7 @@ FORCED_REASON = "it is forced to run"
 
 def find_miss_reason(
     tx: Transaction, entry: ResultCacheEntryRow | None, task_id: str, parts: Mapping[str, str], *,
-    ttl: timedelta | None, now: datetime,
+    ttl: timedelta | None, now: datetime, project_outputs: str | None = None,
 ) -> str | None:  # fmt: skip
     """Return why a lookup is a miss, or None if it is a hit.
 
@@ -41,14 +42,19 @@ def find_miss_reason(
         parts: The `parts` of the key.
         ttl: The maximum age of a result that the task accepts.
         now: The time of the lookup.
+        project_outputs: See `InputDigests`.
     """
+    if entry is not None and project_outputs not in (None, parse_task_files(entry.files).output_digest):
+        return "its outputs in the workflow's directory were changed or deleted"
     if entry is not None:
         return None if ttl is None or now - entry.at < ttl else "its cached result has expired"
     previous = tx.events.get_latest_result(task_id)
     return NO_RESULT_REASON if previous is None else describe_key_change(json.loads(previous.parts), parts)
 
 
-def finish_leader(journal: EventJournal, wait: TaskWaitRow, output: str | None = None, attempt: int = 0) -> None:
+def finish_leader(
+    journal: EventJournal, wait: TaskWaitRow, output: str | None = None, attempt: int = 0, files: str | None = None
+) -> None:
     """Store the output of a finished task in the result cache, if it was the task chosen to compute that cache entry.
 
     Without an output, the entry is deleted, so that the next task waiting for the same key computes it instead.
@@ -69,22 +75,20 @@ def finish_leader(journal: EventJournal, wait: TaskWaitRow, output: str | None =
         journal.rows.results.delete([result.key])
     else:
         due_at = None if condition.ttl is None else journal.now + max(condition.ttl, _MIN_RETENTION)
-        computed = result._replace(output=output, attempt=attempt, at=journal.now, due_at=due_at)
-        _save_holder(journal, computed, wait, attempt)
+        computed = result._replace(output=output, attempt=attempt, files=files, at=journal.now, due_at=due_at)
+        _save_holder(journal, computed, wait)
 
 
-def record_hit(journal: EventJournal, wait: TaskWaitRow, ticket: str, attempt: int) -> None:
-    """Make a task that has succeeded with a cached result its holder, so that the result outlives earlier runs."""
+def record_use(journal: EventJournal, wait: TaskWaitRow, ticket: str, files: str | None) -> None:
+    """Let a cached result outlive earlier runs, because a task has succeeded with it, or has recreated its `files`."""
     condition = load_only_condition(wait, CacheCondition)
     result = journal.rows.results.get_one(condition.key)
     if result is not None and result.ticket == ticket and result.output is not None:
-        _save_holder(journal, result._replace(task_id=condition.task_id), wait, attempt)
+        _save_holder(journal, result._replace(task_id=condition.task_id, files=files), wait)
 
 
-def _save_holder(journal: EventJournal, result: ResultCacheEntryRow, wait: TaskWaitRow, attempt: int) -> None:
-    journal.rows.results.put(
-        result._replace(used_at=journal.now, holder_run=wait.run, holder_n=wait.n, holder_attempt=attempt)
-    )
+def _save_holder(journal: EventJournal, result: ResultCacheEntryRow, wait: TaskWaitRow) -> None:
+    journal.rows.results.put(result._replace(used_at=journal.now, holder_run=wait.run))
 
 
 def release_leader(journal: EventJournal, wait: TaskWaitRow) -> TaskWaitRow:

@@ -232,8 +232,7 @@ class CacheCondition(BaseWaitCondition):
         task_id: See `CacheKey`, which also describes `parts`.
         force: Whether the task must compute the result even if it is cached.
         queue_digest: A value that is equal for tasks that need the same workers and limits.
-        missing_ticket: The ticket of a cached result whose files are missing.
-        missing_reason: What is wrong with these files.
+        project_outputs: See `InputDigests`.
         counted: How an earlier wait of the task for this key was counted in the statistics.
         handovers: The number of times that the task has given up leadership.
     """
@@ -247,8 +246,7 @@ class CacheCondition(BaseWaitCondition):
     workflow: str
     task: str
     queue_digest: str
-    missing_ticket: str | None = None
-    missing_reason: str = ""
+    project_outputs: str | None = None
     counted: CacheOutcome | None = None
     handovers: int = 0
     progress: CacheWaitState = field(default_factory=CacheWaitState)

@@ -2,6 +2,8 @@
 
 <root>/runs/<run>/                    the run directory, with staged files and results; jobs run here
 <root>/runs/<project>/<run>/          the run directory in projects other than `default`
+<root>/store/<project>/               the contents of files, by digest; see `warrener.files`
+<root>/code/<project>/<digest>/       an unpacked code package
 <root>/envs/<digest>/                 environments, which are read-only once built
 <root>/env-links/<key>                a symlink to the environment for a spec; workers advertise these keys
 <root>/attempts/<run>-<n>-<attempt>/  the target's records of a job; the job is not given this path
@@ -53,6 +55,23 @@ class SiteLayout:
     @property
     def runs_dir(self) -> Path:
         return self.root / "runs"
+
+    @property
+    def stores_dir(self) -> Path:
+        return self.root / "store"
+
+    def get_store_dir(self, project: str) -> Path:
+        return self.stores_dir / project
+
+    @property
+    def code_dir(self) -> Path:
+        return self.root / "code"
+
+    def get_code_dir(self, project: str, digest: str) -> Path:
+        return self.code_dir / project / digest
+
+    def get_attempt_work_dir(self, ref: AttemptRef) -> Path:
+        return self.work_dir / ref.file_name
 
     @property
     def checkouts_dir(self) -> Path:

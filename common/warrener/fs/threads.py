@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
 from typing import ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
+_cancelled: ContextVar[threading.Event | None] = ContextVar("cancelled", default=None)
 _STEP_BATCH_S = 0.02
 """Short steps are run together for this long, because switching threads costs more than they do."""
 
@@ -17,10 +20,22 @@ _STEP_BATCH_S = 0.02
 async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run a blocking function in a thread. If the caller is cancelled, wait for the function before propagating that.
 
-    This prevents the caller from closing a descriptor or removing a file that the thread is still using, so keep the
-    work short. Use `acquire_in_thread` for resources that must be released.
+    This prevents the caller from closing a descriptor or removing a file that the thread is still using, so long work
+    must call `raise_if_cancelled` regularly. Use `acquire_in_thread` for resources that must be released.
     """
-    return await await_uninterruptibly(asyncio.ensure_future(asyncio.to_thread(func, *args, **kwargs)))
+    cancelled = threading.Event()
+
+    def run() -> T:
+        _cancelled.set(cancelled)
+        return func(*args, **kwargs)
+
+    return await await_uninterruptibly(asyncio.ensure_future(asyncio.to_thread(run)), cancelled.set)
+
+
+def raise_if_cancelled() -> None:
+    """Raise `asyncio.CancelledError` in a function of `run_in_thread` whose caller has been cancelled."""
+    if (cancelled := _cancelled.get()) is not None and cancelled.is_set():
+        raise asyncio.CancelledError
 
 
 async def run_in_steps(steps: Iterator[None]) -> None:
@@ -50,11 +65,12 @@ async def acquire_in_thread(acquire: Callable[[], T], release: Callable[[T], Non
         release(resource)
 
 
-async def await_uninterruptibly(future: asyncio.Future[T]) -> T:
+async def await_uninterruptibly(future: asyncio.Future[T], on_cancel: Callable[[], None] = lambda: None) -> T:
     """Await a future, and delay any cancellation of the caller, even a repeated one, until the future is done."""
     try:
         return await asyncio.shield(future)
     except asyncio.CancelledError:
+        on_cancel()
         while not future.done():
             with suppress(asyncio.CancelledError):  # The first cancellation is re-raised below.
                 await asyncio.wait([future])

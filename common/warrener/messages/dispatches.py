@@ -7,7 +7,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from warrener.core.field_types import MAX_INT32, Count, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
+from warrener.core.field_types import MAX_INT32, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
@@ -22,12 +22,11 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
+from warrener.messages.files import MAX_LAYERS, Layer
 from warrener.scheduling.attempt_progress import MAX_PROGRESS_LINE_LENGTH
 
 DIRECT_DISPATCH_TTL = timedelta(hours=1)
 """How long after it was issued a direct dispatch may start without a claim."""
-
-MAX_STALE_RANGES = 1_000
 
 
 class RunSite(MessageModel):
@@ -53,20 +52,6 @@ class CodePackageDownloadLink(MessageModel):
     """The signature for `…/DIGEST/run-values`, if a function's arguments refer to outputs or parameters by name."""
 
 
-class CachedJobOptions(MessageModel):
-    """What a worker needs to know about a job whose result will be cached, or is being restored from the cache."""
-
-    inputs_stamp: ShortString | None = None
-    """The `InputDigests.stamp` that the inputs must still have when the job ends, if they were hashed."""
-    is_fast: bool = False
-    """Whether the size and modification time of a source file stand for its content."""
-    may_link: bool = False
-    """Whether this run's large outputs may be hard links that other runs share, because none of its jobs can reach them
-    for writing."""
-    takes_temporary: bool = False
-    """Whether the run from which outputs are restored has finished, so that its temporary outputs can be deleted."""
-
-
 class Dispatch(AttemptScopedModel):
     """An instruction to a worker to run one attempt of a task.
 
@@ -80,7 +65,7 @@ class Dispatch(AttemptScopedModel):
     workflow: ShortString
     task_kind: TaskKind
     project: NameText = DEFAULT_PROJECT
-    """The run's project, which is part of the path of the run directory."""
+    """The run's project, which has its own store."""
     body: dict[str, Json]
     priority: int = Field(default=4, ge=0, le=9)
     timeout_s: Seconds | None = None
@@ -96,23 +81,15 @@ class Dispatch(AttemptScopedModel):
     """The previous attempt's last progress, as a line that `warrener.scheduling.attempt_progress` parses."""
     first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
-    iteration: int = Field(default=1, ge=1, le=MAX_INT32)
-    """The iteration of a job or stage task with `repeat`. It builds on earlier iterations, not on earlier attempts."""
-    stale_outputs: list[tuple[Count, Count, Count]] = Field(default=[], max_length=MAX_STALE_RANGES)
-    """The tasks of the run whose output files must be removed before this task starts.
+    layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
+    """The manifests of the upstream tasks of a job or stage task. A later one takes precedence over an earlier one.
 
-    Each tuple holds the first and last task number of a range, and the last stale attempt of those tasks.
+    The last one is the task's own if it has `repeat`, and holds the outputs of its earlier iterations.
     """
-    cache_attempts: Count = 0
-    """How many attempts of the task have only hashed or restored files. Users do not count these."""
+    is_fast: bool = True
+    """Whether the size and modification time of a large input that is read in place stand for its content."""
     has_auto_memory: bool = False
     """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
-    cache: CachedJobOptions | None = None
-    recreates: Count | None = None
-    """The number of the task whose deleted temporary outputs this job creates again. Its other outputs are discarded.
-
-    The attempt's output is whether the new files equal the deleted ones.
-    """
     code_address: CodePackageDownloadLink | None = None
     """The download address for a job with `code`, if the database contains that code package."""
     traceparent: str | None = Field(default=None, pattern=r"^00-[0-9a-f]{32}-[0-9a-f]{16}-0[01]$")

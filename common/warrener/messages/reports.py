@@ -22,6 +22,7 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
+from warrener.messages.files import TaskFiles
 from warrener.messages.usage_and_progress import (
     ProgressReport,
     ResourceUsage,
@@ -82,6 +83,8 @@ class AttemptReport(AttemptScopedModel):
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
     job: TargetJobReport | None = None
+    files: TaskFiles | None = None
+    """What a successful job or stage task has written and read. Accepting the report commits these outputs."""
     is_uncacheable: bool = False
     """Whether the result must not be cached, for example because an input has changed since it was hashed."""
     has_warning: bool = False

@@ -165,8 +165,6 @@ class TaskPolicy(BaseModel):
     prefer: tuple[PlacementPreference, ...] = ()
     spread: PlacementSpread | None = None
     together: PlacementAffinity | None = None
-    hides_inputs: bool = False
-    """Whether an earlier task could take this task's outputs for its inputs, so that a rerun must remove them."""
     uses_events: bool = False
     """Whether the event processor handles the task, because it has `awaits`, `produces`, `defer` or `cache`."""
 

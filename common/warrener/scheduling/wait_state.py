@@ -3,8 +3,8 @@
 A task passes these steps in order, and skips those that its workflow does not use:
 
 1. It waits until its `awaits` conditions are met.
-2. If its cache key depends on input files, a cache attempt hashes them.
-3. It looks up its cache key. On a hit, it succeeds, after a cache attempt has restored its output files, if any.
+2. If it is a cached job, a worker computes the digests of its inputs, together with those of other jobs.
+3. It looks up its cache key. On a hit, it succeeds with the output and the manifest of the cached result.
    Otherwise it follows the task that is already computing the result, or becomes the leader that computes it.
 4. It runs. If it has `defer`, it may then wait for a callback or for an external job.
 
@@ -52,18 +52,36 @@ class CacheHit:
     Attributes:
         output: The cached output, as JSON.
         producer: The `run`, `n` and `attempt` that computed the result.
-        holder: The `run`, `n` and `attempt` that have its files.
         ticket: The ticket under which the result is stored.
         counted: The outcome under which the lookup was counted in the cache statistics.
         message: The status message that the task gets when it succeeds.
+        files: The `TaskFiles` of the result, as JSON.
     """
 
     output: str
     producer: dict[str, Json]
-    holder: dict[str, Json]
     ticket: str
     counted: CacheOutcome
     message: str
+    files: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class MergedManifest:
+    """A manifest that combines the first `count` of many. `helper` is the number of the task that adds more."""
+
+    count: int = 0
+    manifest: str = ""
+    helper: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class MissingFiles:
+    """Outputs of upstream `tasks` that a worker has not found. `name` is the path of one, if that is known."""
+
+    tasks: tuple[int, ...]
+    name: str
+    noticed_after: datetime
 
 
 @dataclass(frozen=True)
@@ -77,44 +95,54 @@ class TaskWaitState:
         conditions_met: Whether the task has passed its `awaits` conditions. Each iteration of a loop checks them again.
         last_await: The latest wait for those conditions. It survives a revision of the task.
         awaited: The values that met the conditions, as JSON. They also survive a revision.
-        input_digests: The digests of the input files, which are parts of the cache key.
-        inputs_stamp: The value by which the worker detects that an input has changed since it was hashed.
+        input_digest: The `digest` of the job's `InputDigests`, which is a part of the cache key.
+        input_parts: Their `parts`.
+        project_outputs: Their `project_outputs`.
         is_uncacheable: Whether the inputs could not be hashed or have changed since, so that no result is stored.
         cache_key: The key that the task has looked up.
-        has_output_files: Whether a cache hit has files to restore.
         first_lookup_at: When the task began to check the cache.
         leader_ticket: The ticket under which the task is the leader that computes the result.
         released_ticket: The ticket under which it has just given up that role.
         handovers: How often it has given up that role.
-        cache_hit: The cached result that the task has found, even if its files could not be restored.
-        cache_attempt: What the next attempt does, if it only hashes inputs or restores cached files.
+        cache_hit: The cached result that the task has found.
         defer_tokens: The callback tokens of the task's recent tries, oldest first.
         token_tries: The value of the task's `tries` when it got the last token.
         external_job_id: The ID of the external job that the task has launched.
-        helper: The number of the latest task that deletes, checks or recreates this task's temporary outputs.
-        waiters: For such a helper, the numbers of the tasks to wake when it has finished.
+        helper: The number of the latest task that deletes or recreates this task's outputs or environment.
+        recreations: How often its outputs have been created again.
+        waiters: For a helper, the numbers of the tasks to wake when it has finished.
+        awaited_helper: The number of the helper for which the task is waiting.
+        missing: The outputs of upstream tasks that must be provided before the task tries again.
+        missing_rounds: How often the task has found outputs missing.
+        merged_inputs: The combination of the manifests of its upstream tasks, if they are too many for a dispatch.
+        merged_outputs: For a large map, the combination of the manifests of its items.
     """
 
     ticket: str | None = None
     conditions_met: bool = False
     last_await: LastAwaitRecord | None = None
     awaited: str | None = None
-    input_digests: dict[str, str] | None = None
-    inputs_stamp: str | None = None
+    input_digest: str | None = None
+    input_parts: dict[str, str] | None = None
+    project_outputs: str | None = None
     is_uncacheable: bool = False
     cache_key: str | None = None
-    has_output_files: bool = False
     first_lookup_at: datetime | None = None
     leader_ticket: str | None = None
     released_ticket: str | None = None
     handovers: int = 0
     cache_hit: CacheHit | None = None
-    cache_attempt: Literal["hash", "restore"] | None = None
     defer_tokens: tuple[str, ...] = ()
     token_tries: int | None = None
     external_job_id: str | None = None
     helper: int | None = None
+    recreations: int = 0
     waiters: tuple[int, ...] = ()
+    awaited_helper: int | None = None
+    missing: MissingFiles | None = None
+    missing_rounds: int = 0
+    merged_inputs: MergedManifest | None = None
+    merged_outputs: MergedManifest | None = None
 
     @property
     def history(self) -> TaskWaitState:

@@ -22,6 +22,8 @@ from warrener.core.control_characters import shorten_reason
 from warrener.core.doctor_findings import DoctorFinding, ok
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import AttemptRef, WorkerName
+from warrener.files.base import JobHost
+from warrener.files.run_files import SiteFiles
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.job_files import WaitReporter
 from warrener.fs.site_layout import SiteLayout
@@ -262,6 +264,14 @@ class TargetProvider(ABC, AsyncCloseable):
             A context manager for the cleaner, or for `None` if `Target.clean_up` leaves nothing behind (the default).
         """
         del get_statuses, wait
+        return nullcontext()
+
+    def open_job_host(self, target: Target, stores: SiteFiles) -> AbstractAsyncContextManager[JobHost | None]:
+        """Open the file system of a target's jobs. The default, None, means that they share the worker's.
+
+        `stores` are those that the worker can reach.
+        """
+        del target, stores
         return nullcontext()
 
     @classmethod

@@ -16,13 +16,11 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.project_roots import current_project
-from warrener.fs.threads import run_in_thread
-from warrener.fs.work_directory import remove_stale_outputs
-from warrener.messages.cache import CACHE_ATTEMPT_FIELD
+from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import AttemptOutcome
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
-from warrener.worker.executor import AssignedAttempt, CallbackBasedExecutor, TaskExecutor
+from warrener.worker.executor import CallbackBasedExecutor, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report
 
 LINGERING_THREAD_NOTE = (
@@ -31,6 +29,7 @@ LINGERING_THREAD_NOTE = (
 )
 
 _JOB_MARGIN_S = 60.0
+_FILES_BYTES = 250
 
 
 class AttemptRunner:
@@ -42,7 +41,7 @@ class AttemptRunner:
         self._lightweight_executor = executor if isinstance(executor, CallbackBasedExecutor) else None
         self._is_stopping = is_stopping
         self.outcomes = dict.fromkeys(AttemptOutcome, 0)
-        """The number of attempts that have ended with each outcome, not counting cache attempts."""
+        """The number of attempts that have ended with each outcome, not counting work on files for other tasks."""
 
     async def execute(self, attempt: ActiveAttempt) -> None:
         """Run an attempt to its end and set `attempt.result`, which stays `None` if there is nothing to report.
@@ -97,7 +96,7 @@ class AttemptRunner:
 
     def _finish(self, attempt: ActiveAttempt) -> None:
         _finalize(attempt)
-        if attempt.result is not None and CACHE_ATTEMPT_FIELD not in attempt.assignment.dispatch.body:
+        if attempt.result is not None and FILES_FIELD not in attempt.assignment.dispatch.body:
             self.outcomes[attempt.result.outcome] += 1
 
     async def _execute_to_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
@@ -107,8 +106,6 @@ class AttemptRunner:
                 from warrener.workflows.spec.confinement import check_dispatch
 
                 check_dispatch(attempt.dispatch)
-            if attempt.dispatch.stale_outputs and attempt.dispatch.run_site is None:
-                await run_in_thread(_remove_stale_outputs, attempt.assignment)
             output = await self._executor.execute(attempt.assignment)
         except BaseException as error:
             # An error ends the attempt, not the worker. Only a discarded coroutine or a shutdown is re-raised.
@@ -199,6 +196,10 @@ def _finalize(attempt: ActiveAttempt) -> None:
             attempt.result = results.add_usage(
                 attempt.result, assignment.usage, to_progress_report(assignment.progress), assignment.job
             )
+        if assignment.files is not None and attempt.result.outcome is AttemptOutcome.SUCCEEDED:
+            attempt.result = attempt.result._replace(
+                files=assignment.files, size_bytes=attempt.result.size_bytes + _FILES_BYTES
+            )
         if assignment.is_uncacheable:
             attempt.result = attempt.result._replace(is_uncacheable=True)
         if assignment.failure_note:
@@ -261,10 +262,3 @@ def _get_duration_s(attempt: ActiveAttempt) -> float:
 
 def discard_log(stream: Literal["stdout", "stderr"], text: str, missing: int = 0) -> None:
     """Discard output that is written before an attempt starts or after it ends."""
-
-
-def _remove_stale_outputs(assignment: AssignedAttempt) -> None:
-    dispatch, site = assignment.dispatch, assignment.site
-    remove_stale_outputs(
-        site.work_dir, dispatch.run, site.get_run_dir(dispatch.run, dispatch.project), dispatch.stale_outputs
-    )

@@ -30,6 +30,7 @@ from warrener.core.validation_messages import format_error_detail
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import TaskFiles
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFilePage, RunFileRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
@@ -87,6 +88,8 @@ class AssignedAttempt:
     partial_output_dir: Path | None = None
     """Where the files that a failed attempt has written are kept."""
     partial_output_host: str = ""
+    files: TaskFiles | None = None
+    """What a successful job or stage task has written and read."""
     is_uncacheable: bool = False
     """Whether the result must not be cached, although the dispatch asks for that."""
     usage: ResourceUsage | None = None

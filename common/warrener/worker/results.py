@@ -17,6 +17,8 @@ from warrener.core.field_types import MAX_INT32, sanitize_for_storage
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.files.base import MissingContentError
+from warrener.messages.files import MAX_MISSING_TASKS, TaskFiles
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome, AttemptReport
 from warrener.messages.usage_and_progress import (
     ProgressReport,
@@ -56,6 +58,7 @@ class AttemptResult(NamedTuple):
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
     job: TargetJobReport | None = None
+    files: TaskFiles | None = None
     is_uncacheable: bool = False
     has_warning: bool = False
     partial_output_dir: str | None = None
@@ -67,6 +70,7 @@ class AttemptResult(NamedTuple):
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
             partial_output_dir=self.partial_output_dir, partial_output_host=self.partial_output_host, job=self.job,
+            files=self.files,
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report
@@ -133,6 +137,9 @@ def build_failure_from_error(error: BaseException, seconds: float) -> AttemptRes
     try:
         if isinstance(error, TaskFailedError):
             result = build_failure(error.cause, str(error) or f"failed: {error.cause}", seconds, error.exit_code)
+            if isinstance(error, MissingContentError):
+                tasks = error.tasks[:MAX_MISSING_TASKS]
+                return result._replace(output=tasks, size_bytes=result.size_bytes + 11 * len(tasks))
             return result._replace(blames_host=error.blames_host or _is_host_fault(error))
         return build_failure(FailureCause.ERROR, format_exception(error), seconds)._replace(
             blames_host=_is_host_fault(error)

@@ -22,7 +22,6 @@ _QUOTING_PATTERN = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*)"|\\(.)|([^'"\\]+)
 _VARIABLE_PATTERN = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
 _FRAGMENT_PATTERN = re.compile(r"""[^\s'"`()\[\]{}<>|&;,=:@]+""")
 _SHELL_PATTERN = re.compile(r"(?:.*/)?(?:ba|da|z|k)?sh")
-_OUTPUT_OPTION_PATTERN = re.compile(r"-[oO]|--?out[\w-]*")
 _MAX_WORD_LENGTH = 4096
 
 
@@ -35,8 +34,8 @@ class CommandWord(NamedTuple):
 
     text: str
     is_fragment: bool = False
-    use: Literal["read", "output", "redirect"] = "read"
-    """`redirect` for the target of `>`, and `output` for a word that the command probably writes, as after `-o`."""
+    use: Literal["read", "program", "redirect"] = "read"
+    """`redirect` for the target of `>`, and `program` for the name of a command that is found on the search path."""
 
 
 def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[CommandWord]:
@@ -101,22 +100,12 @@ def _split_command(argv: Sequence[str]) -> Iterator[CommandWord]:
         return
     is_on_path = re.fullmatch(r"[\w-]+", argv[0]) is not None
     yield from list_argument_words(argv[is_on_path:])
-    yield from (CommandWord(path, use="output") for path in _iter_probable_outputs(argv))
+    yield from (CommandWord(name, use="program") for name in argv[:is_on_path])
     for option, module in pairwise(argv):
         if option == "-m" and "python" in argv[0]:
             path = module.replace(".", "/")
             yield from (CommandWord(f"{path}.py"), CommandWord(f"{path}/__main__.py"))
             yield CommandWord(module.partition(".")[0])  # The whole package, which covers its relative imports.
-
-
-def _iter_probable_outputs(argv: Sequence[str]) -> Iterator[str]:
-    yield from {"tee": argv[1:], "cp": argv[-1:], "touch": argv[1:]}.get(argv[0], ())
-    for previous, argument in pairwise(argv):
-        option, has_value, value = argument.partition("=")
-        if _OUTPUT_OPTION_PATTERN.fullmatch(previous):
-            yield argument
-        elif has_value and (option == "of" or _OUTPUT_OPTION_PATTERN.fullmatch(option)):
-            yield value
 
 
 def _unquote(word: str, env: Mapping[str, str]) -> str:

@@ -1,18 +1,18 @@
-"""Resolves the complete inputs of a job. Staging and the result cache both use `resolve_inputs`, so they agree.
+"""Resolves the inputs of a job. Staging, the result cache and dry runs all use `InputResolver`, so they agree.
 
-A job's inputs are its declared `inputs`, and the files of the workflow's directory that its command names. For a
-cached job, they also include other files that it names by their absolute path. A relative path is looked up in the run
-directory, which includes the code package, and in the workflow's directory. If both have the same path, the run
-directory wins. An absolute path, or one that starts with `../`, is used in place. URLs are left to the job worker.
+A job's inputs are its declared `inputs`, and the files that its command names. A job that declares no `inputs` and has
+a private directory also gets the outputs of its upstream tasks. A relative path is looked up in those outputs first,
+then in the workflow's code package, and then in the workflow's directory. An absolute path is read in place on the
+job's host. URLs are left to the job worker.
 
-The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows. Symlinks in
-the run directory are never followed.
+The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows.
 
-This module also runs at the other site of a cross-site job, where it can import only the standard library.
+This module also runs on the hosts of jobs, where it can import only the standard library.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import stat
@@ -20,26 +20,17 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
 from itertools import filterfalse
-from pathlib import Path, PurePosixPath
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, is_url, normalize_path
-from warrener.fs.job_files import (
-    MAX_JOB_FILES,
-    JobFile,
-    collect_files,
-    expand_glob,
-    filter_by_names,
-    has_overlap,
-    matches_glob,
-    normalize_mode,
-)
+from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
+from warrener.files.base import AbsoluteInputs
+from warrener.files.digests import DigestCache
+from warrener.files.directory_store import MIN_LINKED_BYTES
+from warrener.files.manifest import Entry, FileView, PathPatterns, iter_parents, matches_glob
 from warrener.fs.python_imports import find_local_imports
-from warrener.fs.safe_io import open_regular_file, read_regular_file
-from warrener.fs.source_copies import has_markers, is_damaged, is_source_copy
-from warrener.fs.temporary_files import read_placeholder
+from warrener.fs.safe_io import open_regular_file, open_resolved_file, read_regular_file
 from warrener.transfers.local_access import LocalAccess, OtherDirectoryError
 from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
 
@@ -51,122 +42,328 @@ _QUOTED_PATTERN = re.compile(r"""['"‘]([^'"‘’\n]+)['"’]""")
 _IGNORED_NAMES = frozenset({".warrener", ".git", "__pycache__"})
 """Directories that change by themselves. They are left out when a directory that contains them is an input."""
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
+_VALUES_DIR = ".values"
 _MAX_SUGGESTIONS = 2_000
-_QUERY_FIELDS = (
-    "argv", "args", "before", "after", "env", "produced", "outputs", "directory", "directory_inode", "needs_directory",
-    "results_dir",
-)  # fmt: skip
-"""The fields of a job, besides `inputs` and `files`, that determine its source files."""
 MAX_SCRIPT_BYTES = 1024 * 1024
 
 
-class JobInput(NamedTuple):
-    """A file, directory or symlink that a job reads.
+class JobInputs(NamedTuple):
+    """What a job reads.
 
     Attributes:
-        file: Its description, without a digest. `file.name` is the path by which the job refers to it.
-        path: Where it is on this host.
-        origin: `run` for the run directory and the code package, `workflow` for the workflow's directory, and
-            `external` for an absolute or `../` path, which the job uses in place. It is `deleted` for a temporary
-            output of which only a placeholder is left, and `url` for a downloaded object.
-        is_written: Whether it is a source file that the command appears to write to, and so must not be a symlink.
+        entries: The outputs of upstream tasks, and the files of the workflow's directory, sorted by path. Those of the
+            workflow's directory have a `source`, and their paths may be absolute or start with `../`.
+        absolute: The absolute paths outside the workflow's directory, which the job's host must examine.
+        ignored: The files of the workflow's directory that were left out, because they have the form of an output.
+        words: The possible paths and programs in its commands, and in the scripts that those name.
     """
 
-    file: JobFile
-    path: Path
-    origin: Literal["run", "workflow", "external", "deleted", "url"]
-    is_written: bool = False
-
-    @property
-    def location(self) -> tuple[Path, str]:
-        """A trusted directory, and the relative path to open below it without following symlinks."""
-        if self.origin == "run":
-            return self.path.parents[self.file.name.count("/")], self.file.name
-        return self.path.parent, self.path.name
+    entries: Sequence[Entry]
+    absolute: AbsoluteInputs
+    ignored: Sequence[str]
+    words: Collection[CommandWord]
 
 
-class AbsoluteInputs(NamedTuple):
-    """The absolute paths and patterns in a job's `inputs`, and the absolute paths that a cached job's command names."""
-
-    declared: list[str]
-    named: list[str]
-    directory: str | None = None
-    """The workflow's directory."""
-
-
-def resolve_inputs(
-    spec: JobSpec, run_dir: Path | None, access: LocalAccess, code_files: Collection[str] = (), *,
-    missing_ok: bool = False, placeholder_dir: Path | None = None, absolute: AbsoluteInputs | None = None,
-) -> list[JobInput]:  # fmt: skip
-    """List everything that a job reads, sorted by name and with the contents of directories. This blocks on disk I/O.
+class SourceReader:
+    """Describes the user's files on this host, and reads each of them at most once. All methods block on disk I/O.
 
     Args:
-        spec: The rendered job.
-        run_dir: The run directory, or None to list only the files that exist before the run.
         access: The paths that this host may read.
-        code_files: The files of the job's code package, which must already be installed in `run_dir`. A cached command
-            with declared files gets only those that it declares, names or imports. Other jobs get all of them.
-        missing_ok: Whether to ignore declared inputs that do not exist.
-        placeholder_dir: The placeholders of the run's deleted temporary outputs, which are then listed too.
-        absolute: For a job on another host, this receives the absolute paths, which are then not looked up here.
-
-    Raises:
-        TaskFailedError: If a declared input is missing or not allowed, or if the job needs the workflow's directory and
-            this host cannot use it.
-        OSError: If a file cannot be examined.
+        digests: The remembered digests. Without them, no file is read, and the entries have no digests.
     """
-    resolver = _InputResolver(spec, run_dir, access, code_files)
-    resolver.placeholder_dir, resolver.absolute = placeholder_dir, absolute
-    for name in filterfalse(is_url, spec.inputs):
-        if absolute is not None and name.startswith("/"):
-            absolute.declared.append(name)
-        elif not resolver.add_declared(name) and not missing_ok:
-            raise resolver.build_missing_error(name)
-    resolver.add_named(list_job_words(spec))
-    if code_files and not (spec.declares_files and spec.function is None and CACHED_ENV_VAR in spec.env):
-        resolver.add_code(code_files)
-    found = resolver.found
-    for file in filter_by_names((i.file for i in found.values() if i.origin == "workflow"), resolver.written):
-        found[file.name] = found[file.name]._replace(is_written=True)
-    return [found[name] for name in sorted(found)]
+
+    def __init__(self, access: LocalAccess, digests: DigestCache | None) -> None:
+        self.access, self._digests = access, digests
+        self._known: dict[tuple[str, bool], Entry] = {}
+
+    def list_entries(self, name: str, path: Path, *, root: Path | None = None) -> Iterator[Entry]:
+        """Yield the file or directory at a path, and everything in it, without digests. The job calls it `name`.
+
+        `root` is a directory of Warrener that has the path, and may be read although `access` does not allow that.
+
+        Raises:
+            TaskFailedError: If a path is not allowed.
+        """
+        pending = [(name, path if root is not None else self.access.resolve(path), ())]
+        while pending:
+            name, path, ancestors = pending.pop()
+            stats = path.stat()
+            entry = Entry(name, "file", stats.st_mode & 0o777, stats.st_mtime_ns, source=str(path))
+            if stat.S_ISREG(stats.st_mode):
+                yield entry._replace(size_bytes=stats.st_size)
+            elif stat.S_ISDIR(stats.st_mode) and path not in ancestors:
+                yield entry._replace(kind="directory")
+                for child in path.iterdir():
+                    real_path = Path(os.path.realpath(child)) if child.is_symlink() else child
+                    if child.name in _IGNORED_NAMES or not real_path.exists():
+                        continue
+                    if (root is not None and real_path.is_relative_to(root)) or not self.access.is_forbidden(real_path):
+                        allowed = child if real_path == child else self.access.resolve(child)
+                        pending.append((f"{name}/{child.name}", allowed, (*ancestors, path)))
+
+    def add_digest(self, entry: Entry, *, is_fast: bool = False) -> Entry:
+        """Return a source file with its digest. With `is_fast`, that of a large file comes from its size and time."""
+        if entry.kind != "file" or entry.digest or self._digests is None:
+            return entry
+        if is_fast and entry.size_bytes >= MIN_LINKED_BYTES:
+            return entry._replace(digest=hashlib.sha256(f"{entry.size_bytes} {entry.mtime_ns}".encode()).hexdigest())
+        if (known := self._known.get((entry.source, is_fast))) is None:
+            with open_resolved_file(Path(entry.source)) as file:
+                digest, stats = self._digests.get_digest(file.fileno()), os.fstat(file.fileno())
+            known = entry._replace(digest=digest, size_bytes=stats.st_size, mtime_ns=stats.st_mtime_ns)
+            self._known[entry.source, is_fast] = known
+        return known._replace(path=entry.path, task=entry.task)
+
+    def list_absolute(self, inputs: AbsoluteInputs, host: str) -> list[Entry]:
+        """Return the files at absolute paths on this host, which users know as `host`.
+
+        Raises:
+            TaskFailedError: If a declared path is missing or not allowed.
+        """
+        found: dict[str, Entry] = {}
+        for name in (*inputs.declared, *filter(self._is_readable_file, inputs.named)):
+            self.access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
+            if not (matches := match_source_paths(Path("/"), name)):
+                hint = suggest_path(Path("/"), name)
+                raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} does not exist on {host}{hint}")
+            found.update((entry.path, entry) for match in matches for entry in self.list_entries(match, Path(match)))
+        return [self.add_digest(found[path], is_fast=inputs.is_fast) for path in sorted(found)]
+
+    def _is_readable_file(self, name: str) -> bool:
+        with suppress(TaskFailedError, OSError, ValueError):
+            return "*" not in name and self.access.resolve(name).is_file() and os.access(name, os.R_OK)
+        return False
 
 
-def resolve_absolute_inputs(names: AbsoluteInputs, access: LocalAccess, host: str) -> list[JobInput]:
-    """List the files that `resolve_inputs` has left to the job's host, which this is. The errors are the same."""
-    inputs: list[JobInput] = []
-    for name in (*names.declared, *(name for name in names.named if _is_readable_file(name, access))):
-        access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
-        if not (matches := match_source_paths(Path("/"), name)):
-            hint = suggest_path(Path("/"), name)
-            raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} does not exist on {host}{hint}")
-        for match in matches:
-            _walk_source(match, access.resolve(match), (), inputs, access)
-    return inputs
+class InputResolver:
+    """Finds the inputs of one rendered job. All methods block on disk I/O.
 
+    Args:
+        spec: The job.
+        upstream: The outputs of its upstream tasks.
+        reader: Reads the source files.
+        code_dir: The directory with the workflow's code package, if it has one.
+    """
 
-def _is_readable_file(name: str, access: LocalAccess) -> bool:
-    with suppress(TaskFailedError, OSError, ValueError):
-        return "*" not in name and access.resolve(name).is_file() and os.access(name, os.R_OK)
-    return False
+    def __init__(self, spec: JobSpec, upstream: FileView, reader: SourceReader, code_dir: Path | None = None) -> None:
+        self._spec, self._upstream, self._reader, self._code_dir = spec, upstream, reader, code_dir
+        self._found: dict[str, Entry] = {}
+        self._ignored: set[str] = set()
+        self._named: list[str] = []
+        self._declared, self._produced = PathPatterns(spec.inputs), PathPatterns(spec.produced)
+        self._written = PathPatterns((*spec.outputs, *spec.files))
+        self._upstream_outputs = PathPatterns(spec.upstream_outputs)
+        self._directory: Path | None = None
+        self._directory_error = ""
+        try:
+            self._directory = reader.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+        except TaskFailedError as error:
+            paths = (*spec.inputs, *(word.text for word in list_job_words(spec)))
+            is_misled = isinstance(error, OtherDirectoryError) and any(
+                p.startswith(f"{spec.directory}/") for p in paths
+            )
+            if (spec.needs_directory and code_dir is None) or is_misled:
+                raise
+            self._directory_error = str(error)
 
+    def resolve(
+        self, *, is_private: bool = True, direct: Collection[int] = (), is_fast: bool = False, missing_ok: bool = False
+    ) -> JobInputs:
+        """List everything that the job reads.
 
-def build_source_query(spec: JobSpec, access: LocalAccess) -> dict[str, Any]:
-    """Return JSON with which another site can list a job's source files, within this worker's `access`."""
-    job = spec.model_dump(mode="json", include={*_QUERY_FIELDS})
-    job["inputs"] = [name for name in spec.inputs if not is_external_path(name)]
-    job["files"] = list(spec.files)
-    paths = {"readable": [*map(str, access.list_roots())], "forbidden": [*map(str, access.forbidden)]}
-    return {"job": job, **paths, "trusts_workflows": access.trusts_workflows}
+        Args:
+            is_private: Whether the job has a private directory. Otherwise it reads the source files in place.
+            direct: The tasks whose temporary outputs the job gets even if it does not declare or name them.
+            is_fast: Whether the size and time of a large file that is read in place stand for its content.
+            missing_ok: Whether to ignore declared inputs that do not exist.
 
+        Raises:
+            TaskFailedError: If a declared input is missing or not allowed.
+            OSError: If a file cannot be examined.
+        """
+        spec, absolute = self._spec, list[str]()
+        if is_private and not spec.inputs:
+            outputs = (entry for entry in self._upstream.select(".") if not entry.tag or entry.task in direct)
+            self._add(self._to_current(entry for entry in outputs if entry.path.partition("/")[0] != _VALUES_DIR))
+        for name in filterfalse(is_url, spec.inputs):
+            if name.startswith("/") and not self._is_in_directory(name):
+                absolute.append(name)
+            elif not self._add_declared(name) and not missing_ok:
+                raise self._build_missing_error(name)
+        words = self._add_named(list_job_words(spec))
+        entries = [
+            self._reader.add_digest(entry, is_fast=is_fast and (path.startswith("/") or not is_private))
+            for path, entry in sorted(self._found.items())
+            if all(self._found[parent].kind == "directory" for parent in iter_parents(path) if parent in self._found)
+        ]
+        named = [*dict.fromkeys(self._named)]
+        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), sorted(self._ignored), words)
 
-def answer_source_query(query: dict[str, Any], run_dir: Path, site_dir: Path) -> list[JobInput]:
-    """Return the files that a query from `build_source_query` selects in the workflow's directory on this host."""
-    hooks = {name: query["job"][name] and SimpleNamespace(**query["job"][name]) for name in ("before", "after")}
-    spec = cast("JobSpec", SimpleNamespace(**{**query["job"], **hooks}))
-    forbidden = (*map(Path, query["forbidden"]), site_dir.resolve())
-    access = LocalAccess(tuple(map(Path, query["readable"])), (), forbidden, query["trusts_workflows"])
-    inputs = resolve_inputs(spec, run_dir, access, missing_ok=True)
-    return [job_input for job_input in inputs if job_input.origin == "workflow" and job_input.file.kind != "link"]
+    def explain_failure(self, error_text: str) -> str:
+        """Return a hint if a failed job's error names a file that exists but was not given to it, or else nothing.
+
+        The paths in `error_text` must be relative to the job's directory.
+        """
+        if "No such file" in error_text and "s3://" in error_text:
+            return "an s3:// URL is downloaded only if it is one of the job's inputs; add it to inputs"
+        with suppress(TaskFailedError, OSError):
+            self.resolve(missing_ok=True)
+            text = _MISSING_MODULE_PATTERN.sub(lambda found: found[1].replace(".", "/") + ".py", error_text)
+            words = list_argument_words([*text.splitlines(), *_QUOTED_PATTERN.findall(text)])
+            for name in dict.fromkeys(normalize_path(word.text.rstrip(".")) for word in words):
+                if name not in self._found and (place := self._locate(name)):
+                    return f"{name} exists in {place}, but is not an input of this job; add it to inputs"
+            if self._spec.directory is not None and self._directory_error and "No such file" in error_text:
+                return f"the job got no files from the workflow's directory: {self._directory_error}"
+        return ""
+
+    def _locate(self, name: str) -> str:
+        if not name or name.startswith("/") or "\0" in name or "*" in name or self._written.overlaps(name):
+            return ""
+        if any(entry.path == name and entry.kind == "file" for entry in self._upstream.select(name)):
+            return "the outputs of an upstream task"
+        if self._code_dir is not None and not is_external_path(name) and os.path.isfile(self._code_dir / name):  # noqa: PTH113
+            return "the code package"
+        if self._directory is None or not os.path.isfile(self._directory / name):  # noqa: PTH113 - never raises
+            return ""
+        self._reader.access.resolve(self._directory / name)
+        return "the workflow's directory"
+
+    def _is_in_directory(self, name: str) -> bool:
+        return self._directory is not None and f"{name}/".startswith(f"{self._spec.directory}/")
+
+    def _add(self, entries: Iterable[Entry]) -> list[Entry]:
+        return [self._found.setdefault(entry.path, entry) for entry in entries]
+
+    def _add_declared(self, name: str) -> bool:
+        """Add the files that an entry of `inputs` matches, and return whether there are any."""
+        produced = self._add(self._select_upstream(name))
+        if name in self._spec.produced:
+            return bool(produced)
+        if self._directory is not None and not produced:  # Do not reveal whether a forbidden file exists.
+            self._reader.access.resolve(self._directory / name.partition("*")[0])
+        sources = [entry for match in self._match_sources(name) for entry in self._list_sources(match, name)]
+        return bool(self._add(sources) or produced)
+
+    def _build_missing_error(self, name: str) -> TaskFailedError:
+        if name in self._spec.produced:
+            reason = "does not exist: no task has written it"
+            reason += ", for example because the map that would write it has no items" if "*" in name else ""
+        elif self._directory is None:
+            reason = f"is not an output of an upstream task, and {self._directory_error}"
+        else:
+            reason = f"is not an output of an upstream task, and is not in {self._spec.directory}"
+            reason += suggest_path(self._directory, name)
+        return TaskFailedError(FailureCause.ERROR, f"the job's input {name} {reason}")
+
+    def _select_upstream(self, name: str) -> list[Entry]:
+        return [] if is_external_path(name) else [*self._to_current(self._upstream.select_with_targets([name]))]
+
+    def _to_current(self, entries: Iterable[Entry]) -> Iterator[Entry]:
+        """Replace the files that tasks wrote in the workflow's directory with what is there now."""
+        for entry in entries:
+            path = self._directory / entry.path if entry.is_in_project and self._directory else None
+            if path is not None and entry.kind == "file" and path.is_file():
+                yield next(self._reader.list_entries(entry.path, path))._replace(task=entry.task)
+            else:
+                yield entry
+
+    def _match_sources(self, name: str) -> list[str]:
+        roots = [self._directory] if is_external_path(name) else [self._code_dir, self._directory]
+        return [*dict.fromkeys(match for root in roots if root for match in match_source_paths(root, name))]
+
+    def _list_sources(self, match: str, pattern: str) -> Iterator[Entry]:
+        """Yield the source files at and below a path that a pattern has matched, except where tasks write."""
+        for root in filter(None, (None if is_external_path(match) else self._code_dir, self._directory)):
+            if self._upstream.is_replaced(match) or not os.path.exists(root / match):  # noqa: PTH110 - never raises
+                continue
+            for entry in self._reader.list_entries(match, root / match, root=root if root is self._code_dir else None):
+                if entry.path in self._found or self._upstream.is_replaced(entry.path):
+                    continue
+                if entry.path == pattern or entry.path not in self._upstream_outputs:
+                    yield entry
+                elif entry.kind == "file":
+                    self._ignored.add(entry.path)
+
+    def _add_named(self, words: Sequence[CommandWord]) -> set[CommandWord]:
+        """Add the files that words name, and those that the scripts among them use in turn. Return all these words."""
+        redirected = {normalize_path(word.text) for word in words if word.use == "redirect"}
+        pending = [word for word in dict.fromkeys(words) if normalize_path(word.text) not in redirected]
+        seen, scanned = set(words), set[str]()
+        while pending:
+            word = pending.pop()
+            for script in self._add_word(word) if word.use == "read" else ():
+                if script.source and script.path not in scanned:
+                    scanned.add(script.path)
+                    more = [word for word in dict.fromkeys(self._scan_script(script)) if word not in seen]
+                    seen.update(more)
+                    pending += more
+        return seen
+
+    def _add_word(self, word: CommandWord) -> list[Entry]:
+        """Add the files that a word names. Return those that it names directly, and not through their directory."""
+        name = normalize_path(word.text)
+        parts = name.removeprefix(f"{self._spec.directory}/").split("/")
+        if name.startswith("/") and not self._is_in_directory(name):
+            if not word.is_fragment and "\0" not in name and not name.startswith(_VIRTUAL_DIRECTORIES):
+                self._named.append(name)
+            return []
+        if not parts[0].strip("*.") and "*" not in name or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:
+            return []
+        if name in self._found and self._found[name].kind == "file":
+            return [self._found[name]]
+        upstream = [entry for entry in self._select_upstream(name) if not self._written.overlaps(entry.path)]
+        is_directory = any(entry.kind == "directory" or entry.path.count("/") >= len(parts) for entry in upstream)
+        if parts[0].strip("*.") and not (is_directory and (word.is_fragment or self._declared.overlaps(name))):
+            self._add(upstream)
+        added: list[Entry] = []
+        for match in self._match_sources(name) if parts[0].strip("*.") else ():
+            added += self._add_named_source(match, word._replace(text=name))
+        return added
+
+    def _add_named_source(self, match: str, word: CommandWord) -> list[Entry]:
+        path, results_dir = match.removeprefix(f"{self._spec.directory}/"), self._spec.results_dir
+        if match in self._found and self._found[match].kind == "file":
+            return [self._found[match]]
+        # A file in the workflow's directory is left over from elsewhere if it has the path of a produced one.
+        is_result = results_dir and PathPatterns([results_dir]).overlaps(path)
+        if is_result or self._written.overlaps(path) or self._produced.overlaps(path) or self._add_virtual_env(match):
+            return []
+        if not any(root and os.path.isdir(root / match) for root in (self._code_dir, self._directory)):  # noqa: PTH112
+            return self._add(self._list_sources(match, word.text))
+        if not word.is_fragment and not self._declared.overlaps(match):
+            # The command may not mean the directory, so one that is unusable is left out.
+            with suppress(TaskFailedError, OSError):
+                self._add([*self._list_sources(match, word.text)])
+        return []
+
+    def _add_virtual_env(self, name: str) -> bool:
+        """If a path such as `.venv/bin/python` is in a virtual environment, which cannot be copied, link to that."""
+        root = name.rpartition("/bin/")[0]
+        if not root or self._directory is None or not (self._directory / root / "pyvenv.cfg").is_file():
+            return False
+        if not name.startswith("/"):
+            path = str(self._reader.access.resolve(self._directory / root))
+            self._add([Entry(root, "link", target=path, source=path)])
+        return True
+
+    def _scan_script(self, script: Entry) -> Iterator[CommandWord]:
+        """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
+        name, path = script.path, Path(script.source)
+        if script.kind != "file" or script.size_bytes > MAX_SCRIPT_BYTES:
+            return
+        with suppress(OSError):
+            with open_regular_file(path) as file:
+                first_line = file.readline(200).decode(errors="replace").strip()
+            first_line = first_line if first_line.startswith("#!") else ""
+            if name.endswith(".sh") or first_line.endswith("sh"):
+                text = read_regular_file(path, MAX_SCRIPT_BYTES).decode(errors="replace")
+                yield from list_script_words(text, self._spec.env)
+            elif name.endswith(".py") or "python" in first_line:
+                base = self._code_dir if self._code_dir and path.is_relative_to(self._code_dir) else self._directory
+                assert base is not None
+                for module in find_local_imports(base / name, [base]):
+                    yield CommandWord(str(module if name.startswith("/") else module.relative_to(base)))
 
 
 def list_job_words(spec: JobSpec) -> list[CommandWord]:
@@ -174,41 +371,6 @@ def list_job_words(spec: JobSpec) -> list[CommandWord]:
     commands = [command.argv for command in (spec, spec.before, spec.after) if command is not None]
     words = [word for argv in commands for word in list_command_words(argv, spec.env)]
     return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
-
-
-def list_written_paths(words: Iterable[CommandWord]) -> set[str]:
-    """Return the relative paths among a command's words that it appears to write to."""
-    paths = {normalize_path(word.text) for word in words if word.use != "read"}
-    return {path for path in paths if path.strip(".") and not path.startswith("/") and ".." not in path.split("/")}
-
-
-def explain_missing_files(
-    error_text: str, spec: JobSpec, run_dir: Path, access: LocalAccess, code_files: Collection[str] = ()
-) -> str:
-    """Return a hint if the error of a failed job names a file that exists but was not given to the job, or else "".
-
-    Args:
-        error_text: The end of the job's error output, with paths relative to its working directory.
-        spec: The rendered job.
-        run_dir: The run directory.
-        access: The paths that this host may read.
-        code_files: The files of the job's code package.
-    """
-    if "No such file" in error_text and "s3://" in error_text:
-        return "an s3:// URL is downloaded only if it is one of the job's inputs; add it to inputs"
-    with suppress(TaskFailedError, OSError):
-        resolver = _InputResolver(spec, run_dir, access, code_files)
-        given = {
-            job_input.file.name for job_input in resolve_inputs(spec, run_dir, access, code_files, missing_ok=True)
-        }
-        text = _MISSING_MODULE_PATTERN.sub(lambda found: found[1].replace(".", "/") + ".py", error_text)
-        words = list_argument_words([*text.splitlines(), *_QUOTED_PATTERN.findall(text)])
-        for name in dict.fromkeys(normalize_path(word.text.rstrip(".")) for word in words):
-            if name not in given and (place := resolver.locate(name)):
-                return f"{name} exists in {place}, but is not an input of this job; add it to inputs"
-        if spec.directory is not None and resolver.directory_error and "No such file" in error_text:
-            return f"the job got no files from the workflow's directory: {resolver.directory_error}"
-    return ""
 
 
 def match_source_paths(directory: Path, pattern: str) -> list[str]:
@@ -240,245 +402,3 @@ def _list_directory(directory: Path) -> list[str]:
         return sorted(os.listdir(directory))  # noqa: PTH208
     except OSError:
         return []
-
-
-class _InputResolver:
-    """Collects the inputs of one job in `found`."""
-
-    def __init__(self, spec: JobSpec, run_dir: Path | None, access: LocalAccess, code_files: Collection[str]) -> None:
-        self._spec, self._run_dir, self._access = spec, run_dir, access
-        self._code_paths = {str(path) for name in code_files for path in (name, *PurePosixPath(name).parents)}
-        self.found: dict[str, JobInput] = {}
-        self.written: set[str] = set()
-        self._directory: Path | None = None
-        self.directory_error = ""
-        self.placeholder_dir: Path | None = None
-        self.absolute: AbsoluteInputs | None = None
-        try:
-            self._directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
-        except TaskFailedError as error:
-            paths = (*spec.inputs, *(word.text for word in list_job_words(spec)))
-            is_misled = isinstance(error, OtherDirectoryError) and any(
-                p.startswith(f"{spec.directory}/") for p in paths
-            )
-            if spec.needs_directory or is_misled:
-                raise
-            self.directory_error = str(error)
-
-    def add_declared(self, name: str) -> bool:
-        """Add the files that an entry of `inputs` matches, and return whether there are any."""
-        in_run = [] if is_external_path(name) else [*self._collect_from_run(name), *self._collect_deleted(name)]
-        is_produced = name in self._spec.produced
-        base = Path("/") if name.startswith("/") else None if in_run or is_produced else self._directory
-        if base is not None:
-            self._access.resolve(base / name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
-        sources = [] if is_produced else self._collect_sources(name)
-        self._add([*in_run, *sources])
-        return bool(in_run or sources)
-
-    def build_missing_error(self, name: str) -> TaskFailedError:
-        if name.startswith("/"):
-            reason = f"does not exist on this worker's host{suggest_path(Path('/'), name)}"
-        elif name in self._spec.produced:
-            reason = "is not in the run directory: no task has written it"
-            reason += ", for example because the map that would write it has no items" if "*" in name else ""
-        elif self._directory is None:
-            reason = f"is not in the run directory, and {self.directory_error}"
-        else:
-            reason = f"is not in the run directory or in {self._spec.directory}{suggest_path(self._directory, name)}"
-        return TaskFailedError(FailureCause.ERROR, f"the job's input {name} {reason}")
-
-    def locate(self, name: str) -> str:
-        """Return where the job could have got a relative path from, as text for a message, or an empty string."""
-        if not name or name.startswith("/") or "\0" in name or name in self._spec.files:
-            return ""
-        if not name.startswith("../") and has_overlap([name], self._spec.outputs):
-            return ""
-        if name in self._code_paths:
-            return "" if self._is_directory(name) else "the code package"
-        if self._directory is None or not os.path.isfile(self._directory / name):  # noqa: PTH113 - never raises
-            return ""
-        self._access.resolve(self._directory / name)
-        return "the workflow's directory"
-
-    def add_code(self, names: Collection[str]) -> None:
-        """Add files of the code package."""
-        if self._run_dir is not None:
-            files = collect_files(self._run_dir, [name for name in names if name not in self.found]).values()
-            self.found |= {file.name: JobInput(file, self._run_dir / file.name, "run") for file in files}
-
-    def add_named(self, words: Sequence[CommandWord]) -> None:
-        """Add the files that words name, and those that the scripts among them use in turn."""
-        if self._directory is None and not self._code_paths:
-            return
-        redirected = {normalize_path(word.text) for word in words if word.use == "redirect"}
-        pending = [word for word in dict.fromkeys(words) if normalize_path(word.text) not in redirected]
-        seen = set(words)
-        scanned: set[str] = set()
-        while pending:
-            word = pending.pop()
-            for script in self._add_word(word) if word.use == "read" else ():
-                if script.file.name not in scanned:
-                    scanned.add(script.file.name)
-                    more = [word for word in dict.fromkeys(self._scan_script(script)) if word not in seen]
-                    seen.update(more)
-                    pending += more
-        self.written = list_written_paths(seen)
-
-    def _add_word(self, word: CommandWord) -> list[JobInput]:
-        """Add the files that a word names. Return those that it names directly, and not through their directory."""
-        added = []
-        for name in [word.text] if self._is_external_file(word) else self._match_word(word.text):
-            if self._add_virtual_env(name):
-                continue
-            is_directory = self._is_directory(name)
-            if is_directory and (word.is_fragment or self._contains_declared_path(name)):
-                continue
-            try:
-                sources = [] if name in self.found and not is_directory else self._collect_sources(name)
-                self._add([*([] if name.startswith("/") else self._collect_from_run(name)), *sources])
-            except (TaskFailedError, OSError):
-                if not is_directory:  # The command may not mean the directory, so one that is unusable is left out.
-                    raise
-            if not is_directory and name in self.found:
-                added.append(self.found[name])
-        return added
-
-    def _is_external_file(self, word: CommandWord) -> bool:
-        """Return whether a word names a file outside the workflow's directory that belongs in the job's cache key."""
-        name, spec = word.text, self._spec
-        if self._directory is None or CACHED_ENV_VAR not in spec.env or word.is_fragment or not name.startswith("/"):
-            return False
-        if name.startswith((f"{spec.directory}/", *_VIRTUAL_DIRECTORIES)) or name != os.path.normpath(name):
-            return False
-        if self.absolute is not None:
-            self.absolute.named.append(name)
-        return self.absolute is None and _is_readable_file(name, self._access)
-
-    def _add_virtual_env(self, name: str) -> bool:
-        """If a path such as `.venv/bin/python` is in a virtual environment, which cannot be copied, link to that."""
-        root = name.rpartition("/bin/")[0]
-        if not root or self._directory is None or not (self._directory / root / "pyvenv.cfg").is_file():
-            return False
-        if not name.startswith("/"):
-            path = self._access.resolve(self._directory / root)
-            self._add([JobInput(JobFile(root, "link", link=str(path)), path, "workflow")])
-        return True
-
-    def _match_word(self, text: str) -> list[str]:
-        """Return the paths in the workflow's directory or the code package that a word of a command names."""
-        spec, name = self._spec, normalize_path(text)
-        relative = name.removeprefix(f"{spec.directory}/")
-        parts = relative.split("/")
-        if not parts[0].strip("*.") or ".." in parts or "\0" in name or _IGNORED_NAMES.intersection(parts):
-            return []
-        matches = match_source_paths(self._directory, name) if self._directory else []
-        if "*" in name:
-            matches += [
-                path
-                for path in sorted(self._code_paths)
-                if path.count("/") == len(parts) - 1 and all(map(matches_glob, parts, path.split("/")))
-            ]
-        elif name in self._code_paths:
-            matches.append(name)
-        excluded = [*spec.outputs, *spec.files, *([spec.results_dir] if spec.results_dir else ())]
-        # A file in the workflow's directory is left over from elsewhere if it has the path of a produced one.
-        return [
-            match
-            for match in dict.fromkeys(matches)
-            if not has_overlap([path := match.removeprefix(f"{spec.directory}/")], excluded)
-            and (match in self.found or not has_overlap([path], spec.produced))
-        ]
-
-    def _is_directory(self, name: str) -> bool:
-        base = self._run_dir if name in self._code_paths else self._directory
-        return base is not None and os.path.isdir(base / name)  # noqa: PTH112 - never raises
-
-    def _contains_declared_path(self, name: str) -> bool:
-        return has_overlap([name], self._spec.inputs)
-
-    def _scan_script(self, script: JobInput) -> Iterator[CommandWord]:
-        """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
-        name = script.file.name
-        if script.file.size_bytes > MAX_SCRIPT_BYTES:
-            return
-        with suppress(OSError):
-            with open_regular_file(script.path) as file:
-                first_line = file.readline(200).decode(errors="replace").strip()
-            first_line = first_line if first_line.startswith("#!") else ""
-            if name.endswith(".sh") or first_line.endswith("sh"):
-                text = read_regular_file(script.path, MAX_SCRIPT_BYTES).decode(errors="replace")
-                yield from list_script_words(text, self._spec.env)
-            elif name.endswith(".py") or "python" in first_line:
-                base = self._run_dir if script.origin == "run" else self._directory
-                assert base is not None
-                for path in find_local_imports(base / name, [base]):
-                    yield CommandWord(str(path if name.startswith("/") else path.relative_to(base)))
-
-    def _add(self, inputs: Sequence[JobInput]) -> None:
-        if len(self.found) + sum(job_input.file.name not in self.found for job_input in inputs) > MAX_JOB_FILES:
-            raise _build_too_many_error("the job's inputs")
-        for job_input in inputs:
-            name = job_input.file.name
-            parents = (self.found.get(str(parent)) for parent in PurePosixPath(name).parents)
-            if all(parent is None or parent.file.kind == "directory" for parent in parents):
-                self.found.setdefault(name, job_input)
-
-    def _collect_from_run(self, name: str) -> list[JobInput]:
-        run_dir = self._run_dir
-        if run_dir is None or not expand_glob(run_dir, name):
-            return []
-        is_marked = has_markers(run_dir)
-
-        def is_copy(file: JobFile) -> bool:
-            return is_marked and is_source_copy(run_dir, file.name)
-
-        # A symlink may point to a file that another entry declares.
-        declared = [entry for entry in self._spec.inputs if not is_external_path(entry)]
-        files = collect_files(run_dir, [name], exclude=is_copy, link_targets=declared).values()
-        for file in files if is_marked else ():
-            if is_damaged(run_dir, file.name):
-                message = f"a job has modified the input {file.name} in place; rerun the task that produced it"
-                raise TaskFailedError(FailureCause.REJECTED, message)
-        return [JobInput(file, run_dir / file.name, "run") for file in files]
-
-    def _collect_deleted(self, name: str) -> list[JobInput]:
-        directory = self.placeholder_dir
-        if directory is None or not expand_glob(directory, name):
-            return []
-        declared = [entry for entry in self._spec.inputs if not is_external_path(entry)]
-        files = collect_files(directory, [name], link_targets=declared).values()
-        return [JobInput(read_placeholder(directory, file), directory / file.name, "deleted") for file in files]
-
-    def _collect_sources(self, name: str) -> list[JobInput]:
-        base = Path("/") if name.startswith("/") else self._directory
-        inputs: list[JobInput] = []
-        for match in match_source_paths(base, name) if base else ():
-            assert base is not None
-            _walk_source(match, self._access.resolve(base / match), (), inputs, self._access)
-        return inputs
-
-
-def _walk_source(
-    name: str, path: Path, ancestors: tuple[Path, ...], inputs: list[JobInput], access: LocalAccess
-) -> None:
-    """Append the file or directory at `path`, which has no symlinks, and everything in it to `inputs`."""
-    stats = path.stat()
-    origin: Literal["external", "workflow"] = "external" if is_external_path(name) else "workflow"
-    if len(inputs) >= MAX_JOB_FILES:
-        raise _build_too_many_error(name.rsplit("/", len(ancestors))[0])
-    if stat.S_ISREG(stats.st_mode):
-        inputs.append(JobInput(JobFile(name, "file", normalize_mode(stats), stats.st_size), path, origin))
-    elif stat.S_ISDIR(stats.st_mode) and path not in ancestors:
-        inputs.append(JobInput(JobFile(name, "directory", normalize_mode(stats)), path, origin))
-        for child in sorted(path.iterdir()):
-            real_path = Path(os.path.realpath(child)) if child.is_symlink() else child
-            if child.name not in _IGNORED_NAMES and real_path.exists() and not access.is_forbidden(real_path):
-                allowed = child if real_path == child else access.resolve(child)
-                _walk_source(f"{name}/{child.name}", allowed, (*ancestors, path), inputs, access)
-
-
-def _build_too_many_error(subject: str) -> TaskFailedError:
-    return TaskFailedError(
-        FailureCause.ERROR, f"there are more than {MAX_JOB_FILES:,} files in {subject}; put them into an archive"
-    )

@@ -22,7 +22,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransiti
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskFilter, TaskRow, list_cache_attempts, to_visible_attempt
+from warrener.db.rows.tasks import TaskFilter, TaskRow
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.templates.compiler import compile_template
 from warrener_services.gateway.events.deferred_task_callbacks import DEFER_TOKEN
@@ -198,13 +198,11 @@ class RunProvenance:
 
     def _list_attempts(self, row: TaskRow) -> Iterator[ProvenanceActivity]:
         ended = self._tx.tasks.list_attempts(row.ref) if row.attempt else ()
-        hidden = list_cache_attempts(row, ended)
 
-        def get_names(attempt: int) -> tuple[str, str]:
-            number = 0 if attempt in hidden else to_visible_attempt(attempt, hidden)
+        def get_names(number: int) -> tuple[str, str]:
             return f"{row.run}/{row.name}/{number}", f"{row.name}, attempt {number}" if number else row.name
 
-        earlier = {item.attempt: item for item in ended if not item.is_cache_attempt}
+        earlier = {item.attempt: item for item in ended}
         is_done = row.state in (TaskState.SUCCEEDED, TaskState.FAILED)
         if is_done:
             earlier.pop(row.attempt, None)
@@ -215,7 +213,7 @@ class RunProvenance:
             yield ProvenanceActivity(
                 *get_names(item.attempt), item.started_at, item.ended_at, error, description, worker=item.worker
             )
-        if is_done or (row.attempt and row.attempt not in earlier and not row.is_cache_attempt):
+        if is_done or (row.attempt and row.attempt not in earlier):
             is_bad = row.state in FINAL_TASK_STATES and row.state is not TaskState.SUCCEEDED
             error = self._format_message(row.cause or row.state, row.exit_code, row.message) if is_bad else ""
             description = "" if is_bad else self._format_message(row.message)

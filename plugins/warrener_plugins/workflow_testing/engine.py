@@ -21,6 +21,7 @@ from typing import Any
 
 import structlog
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
+from warrener_services.job_submission.file_stager import JobFileStager
 
 from warrener.broker.factory import open_broker
 from warrener.client.gateway_address import build_gateway_address
@@ -41,7 +42,6 @@ from warrener_plugins.workflow_testing.definitions import STUB_APP
 from warrener_plugins.workflow_testing.stubs import StubbingJobExecutor, StubbingStageExecutor, StubCallExecutor, Stubs
 from warrener_services.env_setup import __main__ as env_setup
 from warrener_services.gateway import __main__ as gateway
-from warrener_services.job_submission.file_stager import JobFileStager
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 from warrener_services.scheduler import __main__ as scheduler
 

@@ -14,6 +14,7 @@ from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.environments.base import ACTIVATION_SCRIPT
 from warrener.environments.lifecycle import COMPLETE_MARKER
 from warrener.fs.secrets import get_job_scope, read_secret
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import (
@@ -98,24 +99,27 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
     return replace(ended, error=last.removeprefix(SETUP_ERROR_PREFIX)), others
 
 
-def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
+def build_job(
+    dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path, *, site: SiteLayout
+) -> Job:
     """Build the `Job` to run for an attempt: its commands, environment variables, secrets and resources.
 
     Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
     """
+    run_dir = site.get_run_dir(dispatch.run, dispatch.project)
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
     env = {**trace_env, **spec.env}
     task_env = {
         "WARRENER_RUN": dispatch.run,
         "WARRENER_TASK": dispatch.task_name,
-        "WARRENER_ATTEMPT": str(dispatch.attempt - dispatch.cache_attempts),
+        "WARRENER_ATTEMPT": str(dispatch.attempt),
     }
     if dispatch.gpus is not None:
         task_env |= {"CUDA_VISIBLE_DEVICES": ",".join(dispatch.gpus), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
     if dispatch.progress:
         task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
     if spec.checkpoint is not None:
-        task_env[CHECKPOINT_ENV_VAR] = str(directory / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
+        task_env[CHECKPOINT_ENV_VAR] = str(run_dir / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
     commands, after = {}, spec.after
     for step, command in (("before", spec.before), ("main", spec), ("after", after)):
         if command is not None:
@@ -126,7 +130,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
     secret, container = spec.secrets.keys() - reserved, None
     if spec.is_in_container:
         own_env = {name: value for name, value in env.items() if name not in reserved}
-        container, env = _build_container(spec, own_env, directory, task_env.get(CHECKPOINT_ENV_VAR)), {}
+        container, env = _build_container(spec, own_env, run_dir, task_env.get(CHECKPOINT_ENV_VAR)), {}
     return Job(
         argv=commands["main"],
         directory=directory,

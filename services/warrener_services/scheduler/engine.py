@@ -86,6 +86,7 @@ from warrener_services.scheduler.handlers.submissions import handle_submit
 from warrener_services.scheduler.handlers.timers import expire_overdue
 from warrener_services.scheduler.lifecycle.admission import admit_next
 from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
+from warrener_services.scheduler.lifecycle.file_requests import send_input_queries
 from warrener_services.scheduler.lifecycle.requeue import requeue_lost_dispatches
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_lost_runs
@@ -281,6 +282,7 @@ def _propagate(tick: Tick, *, poll: bool) -> None:
     if poll and run_due_schedules(tick):
         _propagate_results(tick)
     admit_next(tick)
+    send_input_queries(tick)
     unpin_lost_runs(tick)
 
 

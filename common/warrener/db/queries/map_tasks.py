@@ -10,7 +10,6 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
 from warrener.db.queries.base import BaseQueries, build_task_refs_parameter
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
-from warrener.db.rows.tasks import WORK_STATES
 from warrener.db.tables import IS_OPEN, items, maps, tasks
 
 IS_REPLACED = (
@@ -19,9 +18,7 @@ IS_REPLACED = (
 """The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
 IS_CACHE_HIT = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
 VISIBLE_STATE = literal_column(
-    f"CASE WHEN tasks.wait_type = '{DeferredWaitType.CACHE}' OR ((tasks.flags & {TaskFlag.CACHE_ATTEMPT.value}) > 0 "
-    f"AND tasks.state IN ({', '.join(repr(state.value) for state in sorted(WORK_STATES))})) "
-    f"THEN '{TaskState.WAITING}' ELSE tasks.state END",
+    f"CASE WHEN tasks.wait_type = '{DeferredWaitType.CACHE}' THEN '{TaskState.WAITING}' ELSE tasks.state END",
     Text,
 )
 """`TaskRow.visible_state` in SQL. It has no bound parameters, so that PostgreSQL accepts it in GROUP BY."""

@@ -88,8 +88,7 @@ def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
     return tasks.c.flags.bitwise_and(literal_column(str(flag.value), Integer)) != 0
 
 
-_STARTED_AT = case((~_has_flag(TaskFlag.CACHE_ATTEMPT), _as_number(tasks.c.started_at)))
-"""When the latest attempt started, unless it only checks the cache."""
+_STARTED_AT = _as_number(tasks.c.started_at)
 _SELECT_MAPS = (
     select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])
     .join_from(maps, tasks, and_(tasks.c.run == maps.c.run, tasks.c.n == maps.c.n))
@@ -280,10 +279,7 @@ def _build_attempt_times(dialect: str) -> Select[Any]:
         else_=TaskState.FAILED.value,
     )
     earlier = select_times(attempts, attempts.c.attempt, outcome, *attempts.c["ready_at", "started_at", "ended_at"])
-    earlier = earlier.where(~attempts.c.is_cache_attempt)
-    has_no_attempt = _has_flag(TaskFlag.CACHE_ATTEMPT) | and_(
-        tasks.c.state == TaskState.DEFERRED, tasks.c.started_at.is_(None)
-    )
+    has_no_attempt = and_(tasks.c.state == TaskState.DEFERRED, tasks.c.started_at.is_(None))
     ready_at = case((~has_no_attempt, _as_number(tasks.c.ready_at)))
     latest = select_times(tasks, tasks.c.attempt + 1, tasks.c.state, ready_at, _STARTED_AT, tasks.c.finished_at)
     latest = latest.where(VISIBLE_STATE != TaskState.WAITING)

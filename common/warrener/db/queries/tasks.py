@@ -116,6 +116,10 @@ _LIST_COLUMNS = (
 )
 _SELECT_SMALL = select(*_SMALL_COLUMNS)
 """A query for tasks without their `message` and `output` columns, which can be large."""
+_SELECT_FILES = select(tasks.c.n, tasks.c.files).where(
+    tasks.c.run == bindparam("run"), tasks.c.n.in_(bindparam("numbers", expanding=True)), tasks.c.files.is_not(None)
+)
+_MAX_FILES_PER_QUERY = 1_000
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _CHECKED_TYPES: dict[str, type] = {
     column.name: column.type.python_type
@@ -478,6 +482,27 @@ class TaskQueries(BaseQueries):
         """Return `(upstream, n, condition)` for each dependency in a run."""
         query = select(needs.c.upstream, needs.c.n, needs.c.condition, needs.c.cases).where(needs.c.run == run)
         return [(upstream, n, parse_condition(on, cases)) for upstream, n, on, cases in self._connection.execute(query)]
+
+    def list_top_level(self, run: RunId) -> Sequence[TaskRow]:
+        """Return the tasks of a run that are neither map items nor helpers, without `message` and `output`."""
+        return self._select(_SELECT_SMALL.where(tasks.c.run == run, tasks.c.parent.is_(None)))
+
+    def list_top_level_needs(self, run: RunId) -> Sequence[tuple[int, int, EdgeCondition | None]]:
+        """Return those of `list_run_needs` that do not lead to a map item."""
+        query = select(needs.c.upstream, needs.c.n, needs.c.condition, needs.c.cases).where(
+            needs.c.run == run, tasks.c.run == run, tasks.c.n == needs.c.n, tasks.c.parent.is_(None)
+        )
+        return [(upstream, n, parse_condition(on, cases)) for upstream, n, on, cases in self._connection.execute(query)]
+
+    def get_files(self, run: RunId, numbers: Sequence[int]) -> dict[int, str]:
+        """Return the `files` column of those of some tasks that have a value in it."""
+        return {
+            n: text
+            for start in range(0, len(numbers), _MAX_FILES_PER_QUERY)
+            for n, text in self._connection.execute(
+                _SELECT_FILES, {"run": run, "numbers": numbers[start : start + _MAX_FILES_PER_QUERY]}
+            )
+        }
 
     def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, EdgeCondition | None]]:
         """Return `(upstream, condition)` for each dependency of a task."""

@@ -16,7 +16,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import AttemptRef, RunId, get_creation_key
+from warrener.core.ids import RunId, get_creation_key
 from warrener.core.timezones import MIN_DATETIME
 
 EVENT_PROCESSOR_SHARD = 0
@@ -298,20 +298,16 @@ class ResultCacheEntryRow(NamedTuple):
     is_invalidated: bool = False
     """Whether the entry was invalidated while its result was being computed."""
     attempt: int = 0
-    """The attempt that computed the result. A rerun of the task may overwrite its files with those for another key."""
+    """The attempt that computed the result."""
     task_id: str = ""
     """The `CacheKey.task_id` of the task that last computed or used the result, which was at `used_at`."""
     used_at: datetime = MIN_DATETIME
     parts: str = "{}"
     """The `CacheKey.parts`, as JSON."""
     holder_run: RunId | None = None
-    holder_n: int = 0
-    holder_attempt: int = 0
-
-    @property
-    def holder(self) -> AttemptRef:
-        """The attempt that last computed or restored the result. The next hit takes the files from its run."""
-        return AttemptRef(self.holder_run or self.run, self.holder_n, self.holder_attempt)
+    """The run that last computed or used the result."""
+    files: str | None = None
+    """The `TaskFiles` of the result, as JSON."""
 
 
 class ResultCacheStatsRow(NamedTuple):

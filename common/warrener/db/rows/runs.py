@@ -90,8 +90,8 @@ class RunRow:
 
     If so, an operator's next cancellation also stops `finally` tasks.
     """
-    stale_outputs: str | None = None
-    """The ranges of tasks whose output files a rerun has made stale, as JSON."""
+    has_files: bool | None = None
+    """Whether any of its tasks has written files."""
     origin_max: int | None = None
     """The maximum number of active runs of this run's backfill or trigger. A schedule uses its current `overlap`."""
     origin_workflow: str | None = None

@@ -26,7 +26,7 @@ from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.task_policy import OnLost, TaskPolicy
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
 DependencyEdge = tuple[RunId, int, int, EdgeCondition | None]
@@ -83,7 +83,7 @@ class TaskRow:
     wait_type: DeferredWaitType | None = None
     wait_state: TaskWaitState = INITIAL_WAIT_STATE
     child_run: RunId | None = None
-    cache_attempts: int | None = None
+    files: str | None = None
     cache_miss: str | None = None
     partial_output_dir: str | None = None
     partial_output_host: str | None = None
@@ -171,25 +171,14 @@ class TaskRow:
         return AttemptRef(self.run, self.n, self.attempt)
 
     @property
-    def is_cache_attempt(self) -> bool:
-        """Whether the latest attempt only hashes inputs or restores cached outputs."""
-        return TaskFlag.CACHE_ATTEMPT in self.flags
-
-    @property
-    def visible_attempt(self) -> int:
-        """The number of the latest attempt as users see it, which does not count cache attempts."""
-        return self.attempt - (self.cache_attempts or 0)
+    def is_file_request(self) -> bool:
+        """Whether the task is a helper that only works on the files of other tasks. Users do not see such a task."""
+        return TaskFlag.HELPER in self.flags and self.name.endswith("[]")
 
     @property
     def visible_state(self) -> TaskState:
         """The state that users see. A task is `waiting` while it checks the cache. `VISIBLE_STATE` is the SQL form."""
-        is_checking = self.wait_type is DeferredWaitType.CACHE or (self.is_cache_attempt and self.state in WORK_STATES)
-        return TaskState.WAITING if is_checking else self.state
-
-    @property
-    def on_lost(self) -> OnLost:
-        """What happens if the worker of the current attempt is lost. A cache attempt can always be repeated."""
-        return "retry" if self.is_cache_attempt else self.policy.on_lost
+        return TaskState.WAITING if self.wait_type is DeferredWaitType.CACHE else self.state
 
 
 _ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
@@ -245,29 +234,9 @@ class EndedAttemptRow:
     exit_code: int | None = None
     was_circuit_open: bool = False
     """Whether the attempt found its target down while the target was already known to be down for all tasks."""
-    is_cache_attempt: bool = False
-    """Whether the attempt only hashed inputs or restored cached outputs."""
     ready_at: datetime | None = None
     job_id: str | None = None
     node: str | None = None
-
-
-def list_cache_attempts(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> list[int]:
-    """Return the numbers of a task's cache attempts in ascending order, given its ended attempts."""
-    numbers = {attempt.attempt for attempt in attempts if attempt.is_cache_attempt}
-    return sorted(numbers | {row.attempt} if row.is_cache_attempt else numbers)
-
-
-def to_visible_attempt(attempt: int, cache_attempts: Sequence[int]) -> int:
-    """Return the number that users see for an attempt, given the result of `list_cache_attempts`."""
-    return attempt - sum(number <= attempt for number in cache_attempts)
-
-
-def from_visible_attempt(visible: int, cache_attempts: Sequence[int]) -> int:
-    """Return the stored number of the attempt that users see as `visible`. This inverts `to_visible_attempt`."""
-    for number in cache_attempts:
-        visible += number <= visible
-    return visible
 
 
 def list_failed_tries(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> Sequence[FailureNames]:

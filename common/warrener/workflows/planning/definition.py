@@ -726,17 +726,15 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
     tasks, specs = [*graph.workflow.tasks], dict[object, dict[str, Json]]()
     for n, task in enumerate(tasks):
         files = graph.files.by_task.get(n, _NO_FILES)
-        produced, policy = files.produced, task.policy
-        if files.hides_inputs:
-            policy = policy.model_copy(update={"hides_inputs": True})
-        if files.hides_inputs or (task.for_each and (task.for_each.glob is not None or n in graph.files.by_task)):
+        fields = {"produced": files.produced, "upstream_outputs": files.upstream_outputs}
+        if task.for_each and (task.for_each.glob is not None or n in graph.files.by_task):
             key: object = n
-        elif produced:
-            key = (id(task.spec), produced)
+        elif any(fields.values()):
+            key = (id(task.spec), *fields.values())
         else:
             continue
-        spec = specs.setdefault(key, task.spec | ({"produced": [*produced]} if produced else {}))
-        tasks[n] = replace(task, spec=spec, policy=policy)
+        spec = specs.setdefault(key, task.spec | {name: [*paths] for name, paths in fields.items() if paths})
+        tasks[n] = replace(task, spec=spec)
     return tasks
 
 

@@ -92,8 +92,8 @@ class TaskFileDependencies:
     """Whether all matches of the task's glob come from other tasks, and none from the workflow's directory."""
     certain_writers: set[int] = field(default_factory=set)
     """The `writers` without those whose outputs match an input only for some values of their wildcards."""
-    hides_inputs: bool = False
-    """See `TaskPolicy.hides_inputs`."""
+    upstream_outputs: tuple[str, ...] = ()
+    """See `JobSpec.upstream_outputs`."""
 
 
 class FileDependencies(NamedTuple):
@@ -409,11 +409,6 @@ class _EdgeBuilder:
         for match in found:
             if match.read.is_glob and match.written.n not in self._results[match.read.n].writers:
                 self._ignore_in_glob(match)
-            elif not match.read.is_glob and match.written.n not in self._results[match.read.n].writers:
-                self._results[match.written.n].hides_inputs = True
-        for n, uses in self._matcher.inputs.items():
-            if any(map(self._matcher.is_updater, uses)):
-                self._results[n].hides_inputs = True
         self._check_named_files()
         return dict(self._results)
 
@@ -437,9 +432,8 @@ class _EdgeBuilder:
                 parents = accumulate(path.split("/"), lambda parent, name: f"{parent}/{name}")
                 for writer in (w for parent in parents for w in writers.get(parent, ())[:_MAX_NAMED_WRITERS] if w != n):
                     lead = self._get_phase(n) - self._get_phase(writer)
-                    if lead < 0 or order.is_before(n, writer):
-                        self._results[writer].hides_inputs = True
-                    elif not (lead or order.is_before(writer, n) or self._are_exclusive(n, writer)):
+                    is_ordered = lead or order.is_before(n, writer) or order.is_before(writer, n)
+                    if not is_ordered and not self._are_exclusive(n, writer):
                         self._results[n].produced = tuple(dict.fromkeys((*self._results[n].produced, path)))
 
     def _get_phase(self, n: int) -> int:
@@ -522,6 +516,7 @@ class _EdgeBuilder:
         result.writers = {match.written.n for match in matches}
         result.certain_writers = {m.written.n for m in matches if m.overlap > Overlap.POSSIBLE or m.is_same_item}
         result.produced = self._list_produced(n, matches)
+        result.upstream_outputs = self._list_upstream_outputs(n, matches)
         result.is_glob_produced = any(match.read.is_glob and self._is_produced(match) for match in matches)
         result.temporary_writers = self._find_temporary_writers(n, matches)
         # A `finally` task waits for the regular tasks without ordinary edges.
@@ -564,6 +559,17 @@ class _EdgeBuilder:
         # A template that makes up a whole entry may give a list, of which only some paths are produced.
         texts = (use.path.text for use in self._matcher.inputs.get(n, ()) if use in produced)
         return tuple(dict.fromkeys(text for text in texts if not _is_whole_template(text)))
+
+    def _list_upstream_outputs(self, n: int, matches: Sequence[_Match]) -> tuple[str, ...]:
+        """Return the outputs that vary by item or have a `*`, for the inputs that can also come from the workflow's directory."""
+        patterns = (
+            to_stars(match.written.pattern)
+            for match in matches
+            if self._tasks[n].kind is TaskKind.JOB and self._tasks[match.written.n].kind is TaskKind.JOB
+            if not match.read.is_glob and match.read.path.text not in self._results[n].produced
+            if not self._matcher.is_updater(match.written)
+        )
+        return tuple(dict.fromkeys(pattern for pattern in patterns if "*" in pattern))
 
     def _is_produced(self, match: _Match) -> bool:
         """Return whether all files of an input must come from the writer, and none from the workflow's directory."""

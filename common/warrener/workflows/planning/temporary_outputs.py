@@ -63,12 +63,12 @@ def list_temporary_needs(
 ) -> dict[str, bool]:
     """Return the tasks whose temporary outputs a task may read. See `TaskPlan.temporary_needs`.
 
-    Besides the tasks that its declared paths lead to, these are the tasks that a command without declared files needs,
-    because it sees the whole run directory, and those from whose results a job takes the path of an input.
+    Besides the tasks that its declared paths lead to, these are the tasks that a command without `inputs` needs,
+    because it gets all of their outputs, and those from whose results a job takes the path of an input.
     """
     task, own = tasks[n], files.get(n, _NO_FILES)
     found = {writer: is_same_item and writer in own.followed for writer, is_same_item in own.temporary_writers.items()}
-    if task.kind is TaskKind.JOB and not any(map(task.spec.get, ("inputs", "outputs", "function"))):
+    if task.kind is TaskKind.JOB and not any(map(task.spec.get, ("inputs", "function"))):
         found |= {need: need in own.followed for need in edges[n] if _has_temporary(tasks[need])}
     elif any(is_task_result(path.text) for path in list_declared_paths(task, "inputs")):
         # A task without output files may pass on a path that it got from another task.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
+from warrener.messages.files import FILES_FIELD
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import iter_strings
@@ -75,16 +76,13 @@ def _find_unsafe_path(spec: Mapping[str, Any]) -> str | None:
 
 def check_dispatch(dispatch: Dispatch) -> None:
     """Raise `TaskFailedError` if a dispatch must be confined, but asks for something that is not on the allow list."""
-    from warrener.messages.cache import CACHE_ATTEMPT_FIELD
-
     if not dispatch.is_confined:
         return
-    body = dispatch.body
-    if dispatch.task_kind is TaskKind.JOB and CACHE_ATTEMPT_FIELD in body:
-        body = body[CACHE_ATTEMPT_FIELD]["job"]
-    if reason := find_host_requirement(dispatch.task_kind, body):
-        raise build_confinement_error(reason)
-    if TEMPLATE_OPEN in str(body.get("container")):  # The dispatch is rendered, so this is part of a path.
+    request = dispatch.body.get(FILES_FIELD)
+    for body in [dispatch.body] if request is None else [query["job"] for query in request.get("queries", ())]:
+        if reason := find_host_requirement(dispatch.task_kind, body):
+            raise build_confinement_error(reason)
+    if TEMPLATE_OPEN in str(dispatch.body.get("container")):  # The dispatch is rendered, so this is part of a path.
         raise build_confinement_error("its image has an invalid name; use one from a registry")
 
 

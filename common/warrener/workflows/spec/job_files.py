@@ -9,12 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.validation_messages import JsonPath, ValidationProblem
-from warrener.workflows.spec.task_kinds import is_job
 
 FILE_FIELDS: Final = ("inputs", "outputs")
 FILE_LAYOUT_FIELD: Final = "file_layout"
@@ -22,15 +21,6 @@ FILE_LAYOUT_FIELD: Final = "file_layout"
 
 A list needs no entry.
 """
-
-
-def may_work_in_run_dir(definition: Mapping[str, Any]) -> bool:
-    """Return whether a valid workflow has a job that declares no files, or can generate one."""
-    tasks = definition["tasks"].values()
-    jobs = filter(is_job, tasks)
-    return any(task.get("generates_tasks") for task in tasks) or not all(
-        any(map(job.get, (*FILE_FIELDS, "function"))) for job in jobs
-    )
 
 
 def list_paths(files: Json) -> list[Json]:

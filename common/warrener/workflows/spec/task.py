@@ -68,9 +68,11 @@ from warrener.workflows.spec.task_kinds import (
     DriverSpec,
     EnvironmentTaskSpec,
     FunctionCallSpec,
+    InputMode,
     ResourcesSpec,
     StageItemSpec,
     SwitchSpec,
+    Workdir,
     drop_auto_memory,
     get_section_name,
     get_spec_path,
@@ -197,6 +199,10 @@ class TaskDefaultsSpec(SpecModel):
     """Affinity: runs the task where other tasks of its run ran."""
 
 
+JOB_DEFAULT_FIELDS = ("resources", "target_options", "workdir", "input_mode")
+"""The fields of `defaults` that apply only to jobs."""
+
+
 class WorkflowDefaultsSpec(SoftwareSpec, TaskDefaultsSpec):
     """Default values for the fields of all tasks."""
 
@@ -206,6 +212,10 @@ class WorkflowDefaultsSpec(SoftwareSpec, TaskDefaultsSpec):
     """The resources of every job. A job's own `resources` override them one by one."""
     target_options: BatchOptions = Field(default={})
     """The batch system options of every job. A job's own `target_options` override them one by one."""
+    workdir: Workdir | None = None
+    """The `workdir` of every job that has none."""
+    input_mode: InputMode | None = None
+    """The `input_mode` of every job that has none."""
 
     @field_validator("cache")
     @classmethod
@@ -419,7 +429,7 @@ def apply_inheritance(
 
     defaults = {
         name: outer_defaults[name]
-        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", "resources", "target_options")
+        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", *JOB_DEFAULT_FIELDS)
         if name in outer_defaults
     }
     defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}

@@ -36,7 +36,7 @@ from pydantic.json_schema import SkipJsonSchema
 from warrener.core.field_types import SecretReference
 from warrener.core.ids import NAME_REGEX
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import CACHED_ENV_VAR, build_script_command, is_url, normalize_path
+from warrener.core.shell_and_paths import build_script_command, is_url, normalize_path
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
@@ -213,6 +213,9 @@ LITERAL_FIELDS = {
         "application",
         "target_options",
         "file_layout",
+        "upstream_outputs",
+        "workdir",
+        "input_mode",
         "function",
         "python",
         *DIRECTORY_FIELDS,
@@ -608,8 +611,12 @@ class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
     """The digest of that result. The task fails unless it can provide the same software."""
 
 
+Workdir = Literal["private", "project"]
+InputMode = Literal["link", "copy", "symlink"]
+
+
 class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
-    """A command to run in the run directory.
+    """A command to run.
 
     Some fields differ between a workflow file and a dispatch. A dispatch has the built `environment` instead of
     `pip`, `conda` or `container`. A workflow may name an `application` from the targets file instead of a
@@ -652,8 +659,20 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """
     produced: SkipJsonSchema[tuple[Annotated[str, AfterValidator(normalize_path)], ...]] = ()
     """The inputs and named files that another task writes. They are never looked up in the workflow's directory."""
+    upstream_outputs: SkipJsonSchema[tuple[str, ...]] = ()
+    """Patterns for the outputs of other tasks that an input may include. Source files of that form are left out."""
     outputs: DeclaredFiles = ()
-    """The files and directories that appear in the run directory when the job has succeeded."""
+    """The files and directories that are kept when the job has succeeded. The default is whatever it has written."""
+    workdir: Workdir | None = None
+    """Where the job works: in a `private` directory with its inputs, or in the workflow's directory (`project`).
+
+    The default is `private` for commands, and `project` for functions on a host that can see that directory.
+    """
+    input_mode: InputMode = "link"
+    """How a private directory gets large inputs if the file system cannot clone them: `link` (hard links) or `copy`.
+
+    With `symlink`, every input is a symbolic link, through which the job must not write.
+    """
     temporary: Annotated[
         tuple[str, ...],
         PlainValidator(_validate_temporary, json_schema_input_type=bool | str | list[str]),
@@ -713,14 +732,9 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
         return self.is_in_container and self.environment is not None and not self.environment.digest
 
     @property
-    def declares_files(self) -> bool:
-        """Whether the job declares inputs or outputs."""
-        return bool(self.inputs or self.outputs)
-
-    @property
-    def has_private_dir(self) -> bool:
-        """Whether the job runs in its own directory. A cached function must not find files that its key lacks."""
-        return self.declares_files or (self.function is not None and CACHED_ENV_VAR in self.env)
+    def prefers_project_dir(self) -> bool:
+        """Whether the job works in the workflow's directory, provided that its host can see it."""
+        return self.workdir == "project" or (self.workdir is None and self.function is not None)
 
     @model_validator(mode="after")
     def _validate_path_limits(self) -> Self:

@@ -54,6 +54,7 @@ from warrener.workflows.spec.job_files import (
 from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.task import (
     CACHE_OFF_REASON,
+    JOB_DEFAULT_FIELDS,
     KIND_FIELDS,
     InheritedSettingsSpec,
     TaskFieldsSpec,
@@ -370,6 +371,11 @@ class TaskParser:
     def _apply_job_defaults(self, fields: Mapping[str, Json]) -> tuple[dict[str, Json], bool]:
         """Return a task's job fields with their defaults and without `memory: auto`, and whether it had that."""
         job = {name: value for name, value in fields.items() if name in _JOB_FIELDS}
+        job |= {
+            name: self.defaults[name]
+            for name in ("workdir", "input_mode")
+            if self.defaults.get(name) and name not in job
+        }
         if options := self.defaults.get("target_options"):
             job = merge_defaults({"target_options": options}, job)
         if not isinstance(job.get("resources", {}), dict):
@@ -412,7 +418,7 @@ class TaskParser:
             if name != "needs" and name not in KIND_FIELDS and name not in _JOB_FIELDS
         }
         text = repr(common_fields)
-        defaults = {name: value for name, value in self.defaults.items() if name not in ("resources", "target_options")}
+        defaults = {name: value for name, value in self.defaults.items() if name not in JOB_DEFAULT_FIELDS}
         validated = self._fields_cache.get(text) or validate_model(
             TaskFieldsSpec, merge_defaults(defaults, common_fields), path, self.problems, _SUGGESTED_JOB_FIELDS
         )
@@ -504,7 +510,7 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         deadline_at=task.deadline_at,
         expected_duration_s=_to_seconds(task.expected_duration),
         retries=task.retries,
-        on_lost=task.on_lost,
+        on_lost=task.policy.on_lost,
         on_site_lost=task.on_site_lost,
         allows_cross_site=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
         once=spec.get("once") is True,

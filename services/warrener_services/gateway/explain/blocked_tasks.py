@@ -361,8 +361,8 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext,
             "It is waiting for the program that started the run to add tasks or to end the run. "
             "If that program has died, the task fails when its lease expires.",
         )
-    if task.wait_type is DeferredWaitType.TEMPORARY:
-        return Explanation("Waiting for temporary files", f"It is waiting, without using a slot, for {task.message}.")
+    if task.wait_type is DeferredWaitType.FILES:
+        return Explanation("Waiting for files", f"It is waiting, without using a slot, for {task.message}.")
     return Explanation("Waiting for its items", _explain_map(task, run, context, now))
 
 

@@ -133,7 +133,7 @@ def _load_sample(explainer: PlacementExplainer, run: RunRow) -> _TaskSample:
     tasks = [
         task
         for task in found
-        if not task.is_cache_attempt or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
+        if not task.is_file_request or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
         if not (task.state is TaskState.DEFERRED and task.for_each and task.wait_type is None)
     ]
     is_complete = sum(task.state is not TaskState.READY for task in found) < _SAMPLE_SIZE
@@ -158,7 +158,7 @@ def _is_idle(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) ->
         if len(level) < len(delegating) or len(run_ids) > _MAX_EXAMINED_RUNS:
             return False  # An external system is working, or there are too many runs to rule anything out.
     started = tx.tasks.list_possibly_started(run_ids, now - START_OVERDUE_AFTER, _MAX_EXAMINED_TASKS)
-    started = [task for task in started if not task.is_cache_attempt]
+    started = [task for task in started if not task.is_file_request]
     return not _TaskSample(started, get_latest_progress(tx, started)).has_executing_task(now)
 
 

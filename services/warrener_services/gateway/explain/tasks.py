@@ -73,7 +73,7 @@ def add_task_wait_reasons(explainer: PlacementExplainer, run: RunRow, page: Task
     tasks = [
         task
         for task in explainer.tx.tasks.load(refs).values()
-        if not task.is_cache_attempt or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
+        if not task.is_file_request or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
     ]
     reasons = {reason.task: reason for reason in explain_tasks(explainer, run, tasks, is_brief=True)}
     views = [view.model_copy(update={"wait_reason": reasons.get(view.name)}) for view in page.tasks]
@@ -598,7 +598,7 @@ def _explain_running(
     held = f"{task.node or task.worker}{job} since {format_since(task.started_at, now)}"
     progress_text = progress.message.rstrip(".") if progress else ""
     reason = progress_text if progress is not None and progress.is_waiting else ""
-    if task.is_cache_attempt:
+    if task.is_file_request:
         checking = f"It has been checking the result cache on {held}"
         return Explanation("Checking the cache", f"{checking}: {reason}." if reason else f"{checking}.")
     if task.state is TaskState.QUEUED:
@@ -616,7 +616,7 @@ def _explain_running(
 
 def _explain_lost_job(attempts: Sequence[EndedAttemptRow]) -> str:
     """Return the target's reason if it has lost the task's previous job. The task is repeated at once in that case."""
-    last = next((attempt for attempt in reversed(attempts) if not attempt.is_cache_attempt), None)
+    last = attempts[-1] if attempts else None
     if last is None or last.cause != FailureCause.LOST or not (last.job_id and last.message):
         return ""
     return f" Its previous job was lost: {format_one_line(last.message).rstrip('.')}."

@@ -93,7 +93,7 @@ def _list_chunks(tx: Transaction, source: LogSource, stream: str, start: int, li
 
 
 def _is_open(task: TaskRow, source: LogSource) -> bool:
-    return source.number >= task.visible_attempt and task.state not in FINAL_TASK_STATES
+    return source.number >= task.attempt and task.state not in FINAL_TASK_STATES
 
 
 def _trim_overlaps(chunks: Sequence[LogChunkRow], start: int) -> Iterator[LogChunkView]:

@@ -39,7 +39,7 @@ from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef, is_run_
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
+from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.monitoring import RunEndPosition
@@ -49,9 +49,6 @@ from warrener.db.rows.tasks import (
     AttemptUsageRow,
     EndedAttemptRow,
     TaskRow,
-    from_visible_attempt,
-    list_cache_attempts,
-    to_visible_attempt,
 )
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
 from warrener.scheduling.alerts import summarize_params
@@ -418,14 +415,13 @@ def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[Tas
 
 def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: AttemptUsageRow | None = None) -> TaskView:
     """Build the summary view of a task. `items` is given for a map."""
-    hidden: dict[str, object] = dict.fromkeys(("worker", "dispatched_at", "started_at")) if row.is_cache_attempt else {}
-    if row.visible_state is not row.state:
-        hidden |= {"wait_type": DeferredWaitType.CACHE, "message": CHECKING_CACHE, "due_at": None}
+    is_checking = row.visible_state is not row.state
+    hidden: dict[str, object] = {"message": CHECKING_CACHE, "due_at": None} if is_checking else {}
     return TaskView.from_row(
         row,
         **hidden,
         state=row.visible_state,
-        attempt=row.visible_attempt,
+        attempt=row.attempt,
         cache_hit=TaskFlag.CACHE_HIT in row.flags,
         has_note=TaskFlag.HAS_NOTE in row.flags,
         items=items,
@@ -449,7 +445,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
     attempts, stale_reports = tx.tasks.list_attempts(row.ref), tx.diagnostics.list_stale_reports(row.ref)
     items = build_map_views(tx, row.run, [row.n]).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
-    latest, hidden = usage.get(row.attempt), list_cache_attempts(row, attempts)
+    latest = usage.get(row.attempt)
     hit = row.wait_state.cache_hit if TaskFlag.CACHE_HIT in row.flags else None
     has_item_outputs = items is not None and with_item_outputs
     length = _get_item_outputs_length(tx, row) if has_item_outputs else 0
@@ -474,12 +470,12 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
         output=output,
         output_length=length if length > _MAX_INLINE_OUTPUT_CHARS else None,
         attempts=build_views(
-            [item for item in attempts if not item.is_cache_attempt],
-            lambda item: _build_attempt_view(item, usage.get(item.attempt), hidden),
+            attempts,
+            lambda item: _build_attempt_view(item, usage.get(item.attempt)),
         ),
         stale_reports=build_views(
-            [item for item in stale_reports if item.attempt not in hidden],
-            lambda item: StaleReportView.from_row(item, attempt=to_visible_attempt(item.attempt, hidden)),
+            stale_reports,
+            StaleReportView.from_row,
         ),
     )
 
@@ -510,9 +506,9 @@ def _build_requested_resources(row: TaskRow) -> RequestedResources:
         return RequestedResources()
 
 
-def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None, hidden: Sequence[int]) -> AttemptView:
+def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None) -> AttemptView:
     used, progress = None if usage is None else parse_usage(usage.usage), _get_visible_progress(usage, has_ended=True)
-    return AttemptView.from_row(row, attempt=to_visible_attempt(row.attempt, hidden), usage=used, progress=progress)
+    return AttemptView.from_row(row, usage=used, progress=progress)
 
 
 class LogSource(NamedTuple):
@@ -535,14 +531,13 @@ def find_log_source(tx: Transaction, task: TaskRow, attempt: int | None) -> LogS
         NotFoundError: If the task has no such attempt.
     """
     hit = task.wait_state.cache_hit if TaskFlag.CACHE_HIT in task.flags else None
-    latest = max(task.visible_attempt + (hit is not None), 1)
+    latest = max(task.attempt + (hit is not None), 1)
     if (number := attempt or latest) > latest:
-        tried = f"its latest attempt is number {latest}" if task.visible_attempt else "it has not been attempted yet"
+        tried = f"its latest attempt is number {latest}" if task.attempt else "it has not been attempted yet"
         raise NotFoundError(f"{task.name} of run {task.run} has no attempt {attempt}: {tried}")
     if hit is not None and number == latest:
         return LogSource(AttemptRef(**hit.producer), number, is_cached=True)
-    hidden = list_cache_attempts(task, tx.tasks.list_attempts(task.ref)) if task.cache_attempts else []
-    return LogSource(AttemptRef(task.run, task.n, from_visible_attempt(number, hidden)), number)
+    return LogSource(AttemptRef(task.run, task.n, number), number)
 
 
 def get_task_output(row: TaskRow) -> object:

@@ -19,10 +19,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.tasks import (
     TaskFilter,
     TaskRow,
-    from_visible_attempt,
-    list_cache_attempts,
     list_failed_tries,
-    to_visible_attempt,
 )
 from warrener.messages.usage_and_progress import parse_usage
 from warrener.workflows.planning.task_results import format_output_page, load_task_results
@@ -113,14 +110,10 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     Raises:
         NotFoundError: If the attempt does not exist, or its spec can no longer be reconstructed.
     """
-    if attempt > task.visible_attempt:
-        detail = f"has had only {task.visible_attempt}" if task.visible_attempt else "has not been attempted yet"
+    if attempt > task.attempt:
+        detail = f"has had only {task.attempt}" if task.attempt else "has not been attempted yet"
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
-    ended = tx.tasks.list_attempts(task.ref)
-    hidden = list_cache_attempts(task, ended)
-    attempts = [
-        replace(row, attempt=to_visible_attempt(row.attempt, hidden)) for row in ended if not row.is_cache_attempt
-    ]
+    attempts = tx.tasks.list_attempts(task.ref)
     later = sum(row.transition == TaskTransition.RETRY and row.attempt >= attempt for row in attempts)
     if any(row.transition == TaskTransition.REPEAT and row.attempt >= attempt for row in attempts):
         raise NotFoundError(
@@ -144,8 +137,8 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     if task.policy.auto_memory is None:
         return apply_memory_growth(spec, retry, failed)
     stored = {row.attempt: row.usage for row in tx.tasks.list_usage([task.ref])}
-    usage = parse_usage(stored.get(from_visible_attempt(attempt, hidden)))
-    latest_bytes = task.auto_memory_bytes if attempt == task.visible_attempt else None
+    usage = parse_usage(stored.get(attempt))
+    latest_bytes = task.auto_memory_bytes if attempt == task.attempt else None
     memory_bytes = latest_bytes if usage is None else usage.requested.memory_bytes
     return spec if memory_bytes is None else replace_memory(spec, memory_bytes)
 

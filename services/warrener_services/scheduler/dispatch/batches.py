@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from functools import lru_cache
 
 from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
-from warrener.core.ids import DEFAULT_PROJECT, RunId, TaskRef, new_token
+from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import qualify_name
 from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.trace_ids import format_traceparent
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.cache_keys import has_output_files
-from warrener.messages.cache import CACHE_ATTEMPT_FIELD
-from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CachedJobOptions, CodePackageDownloadLink, DispatchBatch
+from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageDownloadLink, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
@@ -32,9 +30,9 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
     build_attempt_spec,
     has_attempt_spec,
 )
-from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
+from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
-from warrener_services.scheduler.lifecycle.temporary_outputs import is_helper
+from warrener_services.scheduler.lifecycle.upstream_files import list_layers
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -158,7 +156,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         row.kind,
         priority,
         row.slots,
-        row.on_lost,
+        row.policy.on_lost,
         policy.timeout_s,
         tick.config.get_lease(row),
     )
@@ -174,42 +172,16 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += ',"is_confined":true'
     if row.first_attempt is not None:
         own_fields += f',"first_attempt":{row.first_attempt}'
-    if row.kind in (TaskKind.JOB, TaskKind.STAGE) and policy.repeats:
-        packed = json.loads(row.spec)
-        if "repeat" in packed:  # The reader task of a map also repeats, but has no iteration number.
-            own_fields += f',"iteration":{packed["item"]["iteration"]}'
-    if claim and (stale := list_stale_ranges(tick, row)):
-        own_fields += f',"stale_outputs":{json.dumps(stale)}'
+    if claim and not row.is_file_request and (layers := list_layers(tick, row)[0]):
+        own_fields += f',"layers":{dump_json(layers)}'
     if claim and row.kind == TaskKind.JOB:
-        body = json.loads(spec)
-        job = body[CACHE_ATTEMPT_FIELD]["job"] if CACHE_ATTEMPT_FIELD in body else body
-        own_fields += _serialize_package_address(tick, row, job) + _serialize_cache_fields(tick, row, job)
-        own_fields += f',"recreates":{row.parent}' if is_helper(row) else ""
+        own_fields += _serialize_package_address(tick, row, json.loads(spec))
+        if row.wait_state.input_digest is not None and row.parse_spec()["data"]["cache"]["inputs"] != "fast":
+            own_fields += ',"is_fast":false'
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
-
-
-def _serialize_cache_fields(tick: Tick, row: TaskRow, job: Mapping[str, Json]) -> str:
-    """Serialize the fields `cache_attempts` and `cache` of a job's dispatch, as far as they apply."""
-    state = row.wait_state
-    fields = f',"cache_attempts":{row.cache_attempts}' if row.cache_attempts else ""
-    if state.cache_attempt is not None or (state.leader_ticket is not None and not state.is_uncacheable):
-        options = CachedJobOptions(
-            inputs_stamp=state.inputs_stamp,
-            is_fast=row.parse_spec()["data"]["cache"]["inputs"] == "fast",
-            may_link=has_output_files(row.kind, job) and not tick.runs.has_jobs_in_run_dir(row.run),
-            takes_temporary="temporary" in job and _is_holder_finished(tick, row),
-        )
-        fields += f',"cache":{options.model_dump_json(exclude_defaults=True)}'
-    return fields
-
-
-def _is_holder_finished(tick: Tick, row: TaskRow) -> bool:
-    hit = row.wait_state.cache_hit
-    runs = {} if hit is None else tick.runs.read_many({RunId(hit.holder["run"])})
-    return any(run.is_finished for run in runs.values())
 
 
 def _serialize_package_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:

@@ -23,7 +23,7 @@ from warrener.core.ids import WorkerName
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskFlag, TaskTransition
+from warrener.core.task_states import TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
@@ -517,10 +517,7 @@ class _QueueDispatcher:
             )
         due_at = tick.config.get_dispatch_due_time(tick.now, is_shared=worker is None)
         has_start_timeout = row.due_at is not None
-        if (is_cache_attempt := row.wait_state.cache_attempt is not None) or row.cache_attempts:
-            tick.tasks.set_flag(row, TaskFlag.CACHE_ATTEMPT, value=is_cache_attempt)
-            row.cache_attempts = (row.cache_attempts or 0) + is_cache_attempt
-        if row.policy.auto_memory is not None and not is_cache_attempt:
+        if row.policy.auto_memory is not None:
             row.auto_memory_bytes = get_auto_memory_bytes(tick, row, tick.config.get_next_attempt(row))
         tick.transition(
             row,

@@ -36,7 +36,7 @@ from warrener.events.journal import (
     delete_expired_results,
     open_journal,
 )
-from warrener.events.result_cache import finish_leader, record_hit, release_leader
+from warrener.events.result_cache import finish_leader, record_use, release_leader
 from warrener.events.target_circuits import close_circuit, grant_probe, record_failure
 from warrener.events.topics import EVENT_WAIT_TYPES
 from warrener.events.wait_conditions import (
@@ -141,7 +141,7 @@ class EventInboxHandler:
         if item.type == EventProcessorInboxType.RELEASED:
             self._waits.current[wait.name] = release_leader(self._journal, wait)
         else:
-            record_hit(self._journal, wait, **json.loads(item.body))
+            record_use(self._journal, wait, **json.loads(item.body))
 
     def _flush_announcements(self) -> None:
         while self._announcements:
@@ -181,7 +181,7 @@ class EventInboxHandler:
                 return True
         return False
 
-    def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0) -> None:
+    def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0, files: str | None = None) -> None:
         self._expected_partitions[task] = []
         if self._waits.is_open(name := f"{task}/{DeferredWaitType.AWAITS}"):
             self._waits.unshare(name)
@@ -190,7 +190,7 @@ class EventInboxHandler:
             if wait is not None and wait.is_open and not self._cancel_external_job(wait):
                 self._waits.close(wait._replace(message=f"stopped waiting for {wait.message or 'the first check'}"))
             elif wait is not None and wait_type == DeferredWaitType.CACHE:
-                finish_leader(self._journal, wait, output, attempt)
+                finish_leader(self._journal, wait, output, attempt, files)
 
 
 log = structlog.get_logger(__name__)

@@ -147,7 +147,7 @@ def write_reopened_chunk(tick: Tick, run: RunRow, chunk: RunReopenChunk) -> bool
             "on_failure",
             "halted",
             "outcome",
-            "stale_outputs",
+            "has_files",
         ):
             setattr(run, name, getattr(chunk.run, name))
         reopen_run(tick, run)

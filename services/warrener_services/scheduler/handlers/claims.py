@@ -189,7 +189,7 @@ def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) 
         row.ref, None
     )  # Drop the extension that the dispatch got when the state was reloaded.
     tick.state.fleet.mark_responsive(message.worker)
-    outlives = worker.jobs_outlive_worker and not row.is_cache_attempt
+    outlives = worker.jobs_outlive_worker and not row.is_file_request
     if outlives or row.flags:
         tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(

@@ -121,18 +121,13 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
     if row.wait_type is DeferredWaitType.CALLBACK:
         _complete_deferred_task(tick, row, wakeup)
     elif reason is TaskWakeReason.HIT:
-        hit = CacheHit(**json.loads(wakeup.value)[0], message=wakeup.message)
-        if state.has_output_files:
-            _resume_after_wait(tick, row, replace(state, ticket=None, cache_hit=hit, cache_attempt="restore"))
-            _keep_queue_time(tick, row)
-        else:
-            succeed_from_cache(tick, row, TaskTransition.RESOLVE, hit)
+        succeed_from_cache(tick, row, CacheHit(**json.loads(wakeup.value)[0], message=wakeup.message))
     elif reason is TaskWakeReason.LEAD:
         (lead,) = json.loads(wakeup.value)
         tick.tasks.mark_dirty(row)
         row.cache_miss = lead["reason"]
         _resume_after_wait(tick, row, replace(state, ticket=None, leader_ticket=wakeup.ticket))
-        if lead["has_followed"] or row.cache_attempts:
+        if lead["has_followed"]:
             _keep_queue_time(tick, row)
     elif reason is TaskWakeReason.MET:
         _resume_after_wait(tick, row, _build_met_state(str(state.text), wakeup.value))
@@ -144,7 +139,7 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
 
 
 def _keep_queue_time(tick: Tick, row: TaskRow) -> None:
-    """Give a task its original place in the queue. Otherwise each handover or cache attempt would send it back."""
+    """Give a task its original place in the queue. Otherwise each handover would send it back."""
     if (since := row.wait_state.first_lookup_at) is not None:
         restore_queue_times(tick, [(row, since, since)])
 

@@ -216,7 +216,7 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
             continue
         if row.state is TaskState.CANCELLING:
             tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
-        elif row.state not in LEASED_STATES or row.on_lost != "retry":
+        elif row.state not in LEASED_STATES or row.policy.on_lost != "retry":
             continue
         elif is_harmless or ended[row.instance_id].graceful or not record_worker_crash(tick, row):
             requeue(tick, row)

@@ -34,8 +34,9 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
     record_suggestion,
 )
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
-from warrener_services.scheduler.lifecycle.deferral import defer_if_requested, handle_cache_attempt_end
+from warrener_services.scheduler.lifecycle.deferral import defer_if_requested
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
+from warrener_services.scheduler.lifecycle.file_requests import handle_missing_files, set_files
 from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
@@ -136,7 +137,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         )
     if report.job is None or report.job.phase != "queued":
         row.started_at = started_at
-    can_requeue = not report.started or row.on_lost == "retry"
+    can_requeue = not report.started or row.policy.on_lost == "retry"
     if report.cause is FailureCause.LOST and row.state in LEASED_STATES and can_requeue:
         row.started_at = row.started_at if report.started else None
         # For example, the job's node failed, or the lease expired on the worker first.
@@ -159,11 +160,11 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Handle the report of an attempt that does not count against the task's retries, and return whether it was one.
 
-    Such an attempt either found its target down, or only hashed or copied files for the result cache.
+    Such an attempt found either its target down, or outputs of upstream tasks missing.
     """
     if report.cause is FailureCause.TARGET_DOWN and report.outcome is AttemptOutcome.FAILED:
         return handle_target_down(tick, row, report.message)
-    if row.templated and handle_cache_attempt_end(tick, row, report):
+    if report.cause is FailureCause.MISSING and handle_missing_files(tick, row, report):
         return True
     if tick.state.events.circuits and report.cause in (None, FailureCause.EXIT, FailureCause.ERROR):
         record_target_response(tick, row)
@@ -174,6 +175,8 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     tick: Tick, row: TaskRow, report: AttemptReport, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
     """Mark a task as succeeded, unless it repeats, defers, or generates tasks that cannot be added."""
+    if report.files is not None and row.kind in (TaskKind.JOB, TaskKind.STAGE):
+        set_files(tick, row, report.files.text)
     if report.is_uncacheable and row.wait_state.leader_ticket is not None:
         tick.update_wait_state(row, is_uncacheable=True)
     if repeat_if_needed(tick, row, output) or (row.templated and defer_if_requested(tick, row, report.output)):

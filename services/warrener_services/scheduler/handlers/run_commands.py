@@ -44,6 +44,7 @@ from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import PARENT_RERUN_REASON, halt_child, resume_child
 from warrener_services.scheduler.lifecycle.drivers import find_driver, handle_drive
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
+from warrener_services.scheduler.lifecycle.file_requests import IRREPRODUCIBLE_FIELD
 from warrener_services.scheduler.lifecycle.pausing import (
     end_pause,
     pause_run,
@@ -67,7 +68,6 @@ from warrener_services.scheduler.lifecycle.rerun import (
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results, request_halt
 from warrener_services.scheduler.lifecycle.site_pinning import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle.successors import approve_task, is_idle
-from warrener_services.scheduler.lifecycle.temporary_outputs import IRREPRODUCIBLE_FIELD
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick

@@ -230,23 +230,23 @@ def _extend_assigned_dispatch(tick: Tick, row: TaskRow) -> bool:
 def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
     if _persist_extended_lease(tick, row) or _postpone_for_broker_outage(tick, row):
         return
-    if row.on_lost == "retry" and TaskFlag.SURVIVES_WORKER not in row.flags:
+    if row.policy.on_lost == "retry" and TaskFlag.SURVIVES_WORKER not in row.flags:
         record_silence(tick, row.attempt_ref)
         if not is_holder_dead(tick, row) or not record_worker_crash(tick, row):
             requeue(tick, row)
             tick.attempts.runs_with_losses.add(row.run)
-    elif row.on_lost == "fail":
+    elif row.policy.on_lost == "fail":
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.LOST, message=_format_lost_message(row))
     elif row.state in MONITORED_STATES:
         tick.transition(
             row,
             TaskTransition.LOSE_CONTACT,
             due_at=None,
-            message=f"{_format_lost_message(row)}; {_HELD_MESSAGES[row.on_lost]}",
+            message=f"{_format_lost_message(row)}; {_HELD_MESSAGES[row.policy.on_lost]}",
         )
     else:
         tick.tasks.mark_dirty(row)
-        row.due_at, row.message = None, f"{_format_lost_message(row)}; {_HELD_MESSAGES[row.on_lost]}"
+        row.due_at, row.message = None, f"{_format_lost_message(row)}; {_HELD_MESSAGES[row.policy.on_lost]}"
 
 
 def _handle_due_cancelling(tick: Tick, row: TaskRow) -> None:

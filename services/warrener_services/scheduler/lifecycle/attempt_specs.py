@@ -20,8 +20,6 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
 from warrener.core.task_queues import get_job_queue
 from warrener.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
-from warrener.events.cache_keys import render_cached_spec
-from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.messages.heartbeats import get_worker_resources
 from warrener.messages.usage_and_progress import ResourceUsage
 from warrener.scheduling.placement.resources import MIB
@@ -62,20 +60,14 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    unresolved_spec, state = parse_unresolved_spec(row), row.wait_state
+    unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
-    if state.cache_attempt is not None:
-        request = {
-            "job": render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget()),
-            "restore": state.cache_hit.holder if state.cache_attempt == "restore" and state.cache_hit else None,
-        }
-        return serialize_spec(row, {CACHE_ATTEMPT_FIELD: request})
     return serialize_spec(
         row,
         resolve_spec(
             unresolved_spec,
             results,
-            attempt=attempt - (row.cache_attempts or 0),
+            attempt=attempt,
             param_overrides=overrides,
             eval_budget=tick.cost.new_evaluation_budget(),
         ),
@@ -122,7 +114,7 @@ def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
 
 def _apply_attempt_memory(tick: Tick, row: TaskRow, attempt: int) -> str:
     spec = _render_cached(tick, row, attempt)
-    if row.policy.auto_memory is not None and row.wait_state.cache_attempt is None:
+    if row.policy.auto_memory is not None:
         return dump_json(replace_memory(json.loads(spec), get_auto_memory_bytes(tick, row, attempt)))
     if not row.tries or not _can_grow(row, "memory"):
         return spec

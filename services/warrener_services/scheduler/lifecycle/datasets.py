@@ -18,11 +18,13 @@ from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState, Ta
 from warrener.db.rows.events import ANY_KEY, EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key, split_data_path
+from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.workflows.planning.unresolved_spec import build_context, parse_unresolved_spec
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line
+from warrener_services.scheduler.lifecycle.file_requests import set_files, update_cache_entry
 from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -58,31 +60,34 @@ def succeed_task(tick: Tick, row: TaskRow, transition: TaskTransition, **fields:
         try:
             unresolved_spec = parse_unresolved_spec(row)
             notes = _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
-            if (
-                "defer" in unresolved_spec.get("data", ())
-                and transition is TaskTransition.SUCCEED
-                and row.wait_state.cache_attempt is None
-            ):
+            if "defer" in unresolved_spec.get("data", ()) and transition is TaskTransition.SUCCEED:
                 notes.append("the task has `defer`, but finished without deferring (see `warrener tasks defer`)")
             if notes:
                 fields["message"] = f"note: {notes[0]}"
                 tick.tasks.set_flag(row, TaskFlag.HAS_NOTE)
         except TaskFailedError as error:
             transition = TaskTransition.CONFIRM_CANCEL if row.state is TaskState.CANCELLING else TaskTransition.FAIL
-            fields |= {"cause": FailureCause.TEMPLATE, "message": f"task '{row.name}', {error}", "output": None}
+            fields |= {
+                "cause": FailureCause.TEMPLATE,
+                "message": f"task '{row.name}', {error}",
+                "output": None,
+                "files": None,
+            }
     tick.transition(row, transition, **fields)
 
 
-def succeed_from_cache(tick: Tick, row: TaskRow, transition: TaskTransition, hit: CacheHit) -> None:
+def succeed_from_cache(tick: Tick, row: TaskRow, hit: CacheHit) -> None:
     """Mark a task as succeeded with a cached result."""
-    succeed_task(tick, row, transition, output=hit.output, cause=None, message=hit.message)
+    set_files(tick, row, hit.files)
+    succeed_task(tick, row, TaskTransition.RESOLVE, output=hit.output, cause=None, message=hit.message)
     if row.state is TaskState.SUCCEEDED:
         tick.tasks.set_flag(row, TaskFlag.CACHE_HIT)
         tick.activity.cache_hits += 1
-        tick.update_wait_state(row, cache_hit=replace(hit, output=""))  # The row now has the output.
+        tick.update_wait_state(
+            row, cache_hit=replace(hit, output="", files=None), input_parts=None
+        )  # The row has them.
         row.cache_miss = None
-        used = dump_json({"ticket": hit.ticket, "attempt": row.attempt})
-        tick.add_inbox_item(EventProcessorInboxType.RESULT_USED, format_task_key(row.ref), used)
+        update_cache_entry(tick, row)
 
 
 def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> list[str]:
@@ -96,7 +101,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
         context = {
             **build_context(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)),
             "output": json.loads(output),
-            "attempt": row.visible_attempt,
+            "attempt": row.attempt,
         }
         root, budget = (
             list_run_ancestry(tick, row.run)[-1],
@@ -107,7 +112,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             "run": row.run,
             "root": root.id,
             "task": row.name,
-            "attempt": row.visible_attempt,
+            "attempt": row.attempt,
         }
         produced = [
             {**producer, **render_announcement(product, context, budget, f"produces[{n}]")}
@@ -118,12 +123,13 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
     if (
         state.leader_ticket is not None
         and not state.is_uncacheable
+        and state.input_digest in (None, parse_task_files(row.files).input_digest)
         and is_cache_key_unchanged(tick, row, unresolved_spec)
     ):
         tick.add_inbox_item(
             EventProcessorInboxType.RESULT_COMPUTED,
             format_task_key(row.ref),
-            dump_json({"output": output, "attempt": row.attempt}),
+            dump_json({"output": output, "attempt": row.attempt, "files": row.files}),
         )
     checks = sorted(
         (result, product["dataset"], name) for product in produced for name, result in product["checks"].items()

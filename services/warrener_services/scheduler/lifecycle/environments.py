@@ -42,7 +42,7 @@ def _get_environment_number(row: TaskRow) -> int | None:
 
 def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     """Return the task that builds a job's environment, if it has one."""
-    if row.kind == TaskKind.JOB and TaskFlag.TEMPORARY_HELPER in row.flags:
+    if row.kind == TaskKind.JOB and TaskFlag.HELPER in row.flags:
         row = _load_task(tick, row, row.parent) or row
     return _load_task(tick, row, _get_environment_number(row))
 
@@ -123,6 +123,7 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
         spec, key = _build_spec(builder, is_pinned=True), builder.scheduling_key.planned
         helper = add_helper(tick, builder, RECREATE_SUFFIX, spec, policy, key=key)
         helper.kind = TaskKind.ENV
+        tick.update_wait_state(builder, helper=helper.n)
         tick.make_ready(helper, TaskTransition.NEEDS_MET)
     return True
 

@@ -1,22 +1,65 @@
-"""Adds helpers: tasks without edges that delete or recreate what a succeeded task has made."""
+"""Adds helpers: tasks without edges that work on the files or the environment of other tasks."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskFlag, TaskState
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import DELETE_SUFFIX, TaskKind
+from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener_services.scheduler.tick.tick import Tick
 
+_PLACEMENT_FIELDS = ("requires", "on_site_lost", "run_site", "allows_cross_site", "is_confinable", "outer_workflows")
+
+
+def is_helper(row: TaskRow) -> bool:
+    """Return whether a task is a helper."""
+    return TaskFlag.HELPER in row.flags and row.parent is not None  # A corrupt row may have any flags.
+
+
+def load_tasks(tick: Tick, run: RunId, numbers: Iterable[int]) -> list[TaskRow]:
+    """Return the current rows of those of some tasks that exist."""
+    refs = [TaskRef(run, n) for n in numbers]
+    unknown = [ref for ref in refs if tick.tasks.get_changed(ref) is None]
+    stored = tick.tx.tasks.load(unknown) if unknown else {}
+    rows = (tick.tasks.get_changed(ref) or stored.get(ref) for ref in refs)
+    return [tick.tasks.get_current(row) for row in rows if row is not None]
+
+
+def load_task(tick: Tick, run: RunId, n: int | None) -> TaskRow | None:
+    """Return the current row of a task, if it exists."""
+    return None if n is None else next(iter(load_tasks(tick, run, [n])), None)
+
+
+def can_add_helpers(tick: Tick, run: RunId) -> bool:
+    """Return whether the numbers of a run's tasks are known, which they are not while its tasks are being stored."""
+    is_stored = tick.runs.read_many({run})[run].state != RunState.ACCEPTED and run not in tick.runs.expanded
+    return is_stored and tick.can_add_tasks
+
+
+def add_file_helper(tick: Tick, parent: TaskRow, suffix: str, spec: Mapping[str, Json]) -> TaskRow:
+    """Add a ready task with a `FilesRequest`, for a worker that could also run `parent`."""
+    policy = TaskPolicy(
+        allow_failure=True,
+        survives_cancel=parent.policy.is_teardown or suffix == DELETE_SUFFIX,
+        expected_duration_s=0.1,  # This also keeps it out of the parent's history of run times.
+        **{name: getattr(parent.policy, name) for name in _PLACEMENT_FIELDS},
+    )
+    helper = add_helper(tick, parent, suffix, spec, policy, key=SchedulingKey(parent.task_queue, site=parent.site))
+    helper.kind = parent.kind
+    tick.make_ready(helper, TaskTransition.NEEDS_MET)
+    return helper
+
 
 def add_helper(
     tick: Tick, producer: TaskRow, suffix: str, spec: Mapping[str, Json], policy: TaskPolicy, *, key: SchedulingKey
 ) -> TaskRow:
-    """Add a waiting stage task to the run, and record it as the current helper of `producer`."""
+    """Add a waiting stage task to the run, with `producer` as its parent."""
     run = tick.runs.get_for_update(producer.run)
     assert run is not None
     helper = TaskRow(
@@ -41,11 +84,10 @@ def add_helper(
         project=producer.project,
         parent=producer.n,
         owner=producer.owner,
-        flags=TaskFlag.TEMPORARY_HELPER,
+        flags=TaskFlag.HELPER,
     )
     tick.tasks.insert(helper)
     tick.tasks.new_helpers.setdefault(run.id, []).append(helper)
-    tick.update_wait_state(producer, helper=helper.n)
     run.tasks += 1
     run.unfinished += 1
     return helper

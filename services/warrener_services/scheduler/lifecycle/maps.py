@@ -589,10 +589,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         row.spec, row.templated = EMPTY_SPEC, False
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return
-    if row.policy.reads_temporary_files:
-        tick.maps.unstarted_items.append(row)
-    else:
-        tick.make_ready(row, TaskTransition.NEEDS_MET)
+    tick.make_ready(row, TaskTransition.NEEDS_MET)
 
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:

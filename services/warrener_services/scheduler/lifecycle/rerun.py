@@ -34,6 +34,7 @@ from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
 from warrener_services.scheduler.lifecycle.environments import is_builder, prepare_environments_for_rerun
+from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.loops import reset_iterations
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import (
@@ -48,7 +49,6 @@ from warrener_services.scheduler.lifecycle.maps import (
 from warrener_services.scheduler.lifecycle.priorities import set_priority
 from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome, reset_run_outcome
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_if_site_lost
-from warrener_services.scheduler.lifecycle.stale_outputs import mark_reopened_tasks, mark_replaced_items
 from warrener_services.scheduler.lifecycle.successors import (
     apply_upstream_result,
     get_chosen_case,
@@ -56,7 +56,6 @@ from warrener_services.scheduler.lifecycle.successors import (
     is_joining,
     start_task,
 )
-from warrener_services.scheduler.lifecycle.temporary_outputs import is_helper, prepare_producers_for_rerun
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
@@ -111,7 +110,7 @@ class RunGraph:
 
     @property
     def irreproducible(self) -> set[int]:
-        """The tasks whose temporary outputs were created again with other contents."""
+        """The tasks whose missing outputs were created again with other contents."""
         return {n for n, row in self.rows.items() if TaskFlag.IRREPRODUCIBLE in row.flags}
 
     @property
@@ -340,8 +339,9 @@ def reopen_tasks(
     dropped_items = {n for n in not_done if rows[n].parent in replaced}
     # A task that still needs the temporary files gets a new helper.
     dropped_items |= {n for n, row in rows.items() if is_helper(row) and row.state in _UNSUCCESSFUL_STATES}
-    prepare_producers_for_rerun(tick, run, rows.values(), replaced)
-    mark_replaced_items(run, (row for row in rows.values() if row.parent in replaced and row.parent not in overrides))
+    for row in rows.values():
+        if row.parent in replaced and TaskFlag.IRREPRODUCIBLE in row.flags:
+            tick.tasks.set_flag(row, TaskFlag.IRREPRODUCIBLE, value=False)
     # Items of a replaced list are not rerun, because the new list has its own items.
     rerun = {n for n in rerun if rows[n].parent not in relisted or rows[n].parent not in rerun} | dropped_items
     # Unstarted successors of the reopened tasks must recount their unmet dependencies.
@@ -349,7 +349,6 @@ def reopen_tasks(
     numbers = {row.name: row.n for row in rows.values() if row.parent is None}
     downstream = {n for need, n, _ in needs if need in rerun and (n in rerun or rows[n].state in FINAL_TASK_STATES)}
     _restore_unresolved_specs(tick, run, [rows[n] for n in sorted(downstream) if not rows[n].templated], numbers)
-    mark_reopened_tasks(run, (rows[n] for n in rerun - overrides.keys()))
     _reset_resume_points(tick, graph, rerun, discarded)
     builders = prepare_environments_for_rerun(tick, run, rows, rerun - overrides.keys() - dropped_items)
     rerun |= builders | {n for need, n, _ in needs if need in builders and is_joining(rows[n])}
@@ -490,7 +489,7 @@ def _reopen_maps(
         close_map(tick, graph.rows[n].ref)  # The map may still be open from an earlier retry.
     items: dict[int | None, list[TaskRow]] = defaultdict(list)
     for row in graph.rows.values():
-        if row.state in _UNSUCCESSFUL_STATES or row.state is TaskState.SUCCEEDED:
+        if (row.state in _UNSUCCESSFUL_STATES or row.state is TaskState.SUCCEEDED) and not is_helper(row):
             items[row.parent].append(row)
     found: set[int] = set()
     ended = [graph.rows[n].ref for n in rerun - relisted.union(skipped) if graph.rows[n].state in FINAL_TASK_STATES]
@@ -507,7 +506,7 @@ def _reopen_maps(
         }
     found |= _find_downstream(graph, found, lambda n, _: graph.rows[n].parent is not None)
     first = {ref.n: stored_map.first for ref, stored_map in maps.items()}
-    parents = ((n, graph.rows[n].parent) for n in found | rerun)
+    parents = ((n, graph.rows[n].parent) for n in found | rerun if not is_helper(graph.rows[n]))
     number = Counter(parent for n, parent in parents if parent in first and n >= first[parent])
     for ref, stored_map in maps.items():
         unchanged = [
@@ -565,9 +564,7 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
         setattr(row, name, value)
     row.unmet_needs = unmet
     tick.tasks.set_flag(row, TaskFlag.APPROVED | TaskFlag.CACHE_HIT | TaskFlag.HAS_NOTE, value=False)
-    tick.tasks.set_flag(
-        row, TaskFlag.TEMPORARY_DELETED | TaskFlag.TEMPORARY_UNCHECKED | TaskFlag.IRREPRODUCIBLE, value=False
-    )
+    tick.tasks.set_flag(row, TaskFlag.TEMPORARY_DELETED | TaskFlag.IRREPRODUCIBLE, value=False)
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
     if row.policy.repeats and not is_reader(row):
@@ -590,6 +587,7 @@ _INITIAL_FIELDS = dict.fromkeys(
         "node",
         "auto_memory_bytes",
         "output",
+        "files",
         "worker",
         "instance_id",
         "dispatched_at",

@@ -76,7 +76,7 @@ def _has_started(tick: Tick, row: TaskRow) -> bool:
     return any(
         attempt.started_at or attempt.job_id or attempt.transition == TaskTransition.SUCCEED
         for attempt in attempts
-        if (attempt.run, attempt.n) == row.ref and not attempt.is_cache_attempt
+        if (attempt.run, attempt.n) == row.ref
     )
 
 

@@ -40,6 +40,13 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
 from warrener_services.scheduler.lifecycle.environments import check_environment, list_unfinished_builders, skip_build
+from warrener_services.scheduler.lifecycle.file_requests import (
+    apply_helper_result,
+    check_helper_environment,
+    check_upstream_files,
+    send_input_queries,
+)
+from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
     close_map,
@@ -49,12 +56,7 @@ from warrener_services.scheduler.lifecycle.maps import (
     record_item_end,
 )
 from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
-from warrener_services.scheduler.lifecycle.stale_outputs import mark_ended_task
-from warrener_services.scheduler.lifecycle.temporary_outputs import (
-    check_helper_environment,
-    check_temporary_inputs,
-    update_temporary_outputs,
-)
+from warrener_services.scheduler.lifecycle.temporary_outputs import delete_temporary_outputs
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, check_cache, is_blocked
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
@@ -74,6 +76,7 @@ def propagate_to_successors(tick: Tick) -> None:
         frontier = tick.tasks.take_unpropagated()
         if not frontier and not tick.maps.opened:
             if not (builders := list_unfinished_builders(tick, not_run)):
+                send_input_queries(tick)
                 return
             for builder in builders:
                 review_build(tick, builder)
@@ -81,7 +84,7 @@ def propagate_to_successors(tick: Tick) -> None:
         not_run += (row for row in frontier if row.state not in (TaskState.SUCCEEDED, TaskState.CANCELLED))
         for row in frontier:
             _record_task_end(tick, row)
-        update_temporary_outputs(tick, frontier)
+        delete_temporary_outputs(tick, frontier)
         # The successors of a cancelled task are cancelled with the run, in this tick or a later one.
         finished = {
             row.ref: row for row in frontier if row.fanout and (not _is_cancelled(row) or _is_cancel_awaited(row))
@@ -203,7 +206,7 @@ def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
 
 
 def _record_task_end(tick: Tick, row: TaskRow) -> None:
-    """Apply the effects of a finished task on its map, its child run, handled failures and stale outputs."""
+    """Apply the effects of a finished task on its map, its child run, handled failures and the tasks that it helps."""
     if row.parent is not None:
         record_item_end(tick, row)
     if row.state is TaskState.SUCCEEDED and row.policy.handles_failure:
@@ -217,8 +220,9 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         discard_items(tick, row)
     if row.kind == TaskKind.WORKFLOW and row.state is TaskState.CANCELLED:
         cancel_child(tick, row)
-    if row.kind in (TaskKind.JOB, TaskKind.STAGE):
-        mark_ended_task(tick, row)
+    if is_helper(row) and row.state in FINAL_TASK_STATES:
+        for waiter in apply_helper_result(tick, row):
+            start_task(tick, waiter)
 
 
 def can_handle_failure(row: TaskRow, condition: EdgeCondition | None) -> bool:
@@ -349,9 +353,9 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
             return
     if (
         check_delay_and_approval(tick, row)
+        and check_upstream_files(tick, row)
         and (not row.templated or check_cache(tick, row))
         and check_helper_environment(tick, row)
-        and check_temporary_inputs(tick, row)
     ):
         _enqueue_task(tick, row)
 
@@ -376,7 +380,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     if not has_waited and not (check_environment(tick, row) and check_awaits(tick, row, unresolved_spec, results)):
         return False
     if "for_each" in unresolved_spec or row.kind == TaskKind.SWITCH:
-        if has_waited or check_delay_and_approval(tick, row):
+        if has_waited or (check_delay_and_approval(tick, row) and check_upstream_files(tick, row)):
             _start_workerless_task(tick, row, unresolved_spec, results)
         return False
     if unresolved_spec.get("attempt") and TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec:

@@ -12,6 +12,7 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import EventProcessorInboxType
@@ -20,8 +21,6 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.events.cache_keys import (
     CacheKey,
     compute_cache_key,
-    has_output_files,
-    needs_input_digests,
     render_cached_spec,
 )
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
@@ -30,6 +29,7 @@ from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CHECKING_CACHE, INITIAL_WAIT_STATE, LastAwaitRecord
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec
 from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
+from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_DEFER_TOKENS = 20
@@ -38,8 +38,8 @@ _COST_PER_UPSTREAM_ITEM = 50_000
 
 
 def is_blocked(row: TaskRow) -> bool:
-    """Return whether an unstarted task is waiting for its `awaits` conditions, the cache or temporary files."""
-    return row.wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE, DeferredWaitType.TEMPORARY)
+    """Return whether an unstarted task is waiting for its `awaits` conditions, the cache or upstream files."""
+    return row.wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE, DeferredWaitType.FILES)
 
 
 def is_unstarted(row: TaskRow) -> bool:
@@ -47,7 +47,7 @@ def is_unstarted(row: TaskRow) -> bool:
 
     A ready task counts only if it uses features such as `awaits` or `cache`, whose results the rerun would invalidate.
     """
-    is_queued = row.state is TaskState.READY and (row.policy.uses_events or row.policy.reads_temporary_files)
+    is_queued = row.state is TaskState.READY and row.policy.uses_events
     return row.state is TaskState.WAITING or is_blocked(row) or is_queued
 
 
@@ -174,7 +174,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     If not, the task is waiting for the lookup, or has failed because its cache key cannot be computed.
     """
     state = row.wait_state
-    if not row.policy.uses_events or state.leader_ticket or state.cache_attempt or state.is_uncacheable:
+    if not row.policy.uses_events or state.leader_ticket or state.is_uncacheable:
         return True
     unresolved_spec = parse_unresolved_spec(row) if '"cache"' in row.spec else {}
     if (cache := unresolved_spec.get("data", {}).get("cache")) is None:
@@ -185,8 +185,8 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return False
     if key is None:
-        tick.update_wait_state(row, cache_attempt="hash")
-        return True
+        request_input_digests(tick, row, body, is_fast=cache["inputs"] == "fast")
+        return False
     condition = CacheCondition(
         key=key.digest,
         task_id=key.task_id,
@@ -196,18 +196,14 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
         workflow=row.workflow,
         task=row.name,
         queue_digest=_compute_queue_digest(tick, row, body),
+        project_outputs=state.project_outputs,
     )
-    if state.cache_hit is not None:  # The files of that result could not be restored.
-        condition.missing_ticket, condition.missing_reason = state.cache_hit.ticket, row.cache_miss or ""
-        condition.counted = state.cache_hit.counted
     if state.released_ticket is not None:
         condition.counted, condition.handovers = "waited", state.handovers
     tick.update_wait_state(
         row,
         cache_key=key.digest,
-        has_output_files=has_output_files(row.kind, body),
         first_lookup_at=state.first_lookup_at or tick.now,
-        cache_hit=None,
         released_ticket=None,
     )
     start_wait(tick, row, DeferredWaitType.CACHE, [condition], ticket=state.released_ticket)
@@ -251,9 +247,9 @@ def _compute_cache_key(
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    results, files = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state.input_digests
+    results, state = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state
     body = render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget())
-    if files is None and needs_input_digests(unresolved_spec, body):
+    if row.kind == TaskKind.JOB and state.input_digest is None:
         return body, None
     return body, compute_cache_key(
         unresolved_spec,
@@ -261,7 +257,8 @@ def _compute_cache_key(
         results,
         list_run_ancestry(tick, row.run)[-1],
         callers=_list_callers(tick, row.run),
-        files=files or {},
+        input_digest=state.input_digest or "",
+        input_parts=state.input_parts or {},
         upstream=_load_upstream_tickets(tick, row, unresolved_spec),
         eval_budget=tick.cost.new_evaluation_budget(),
     )

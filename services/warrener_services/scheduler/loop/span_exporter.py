@@ -151,7 +151,7 @@ class RunSpanExporter:
             "error.type": str(cause) if has_failed and cause else None,
             "process.exit.code": exit_code,
             "warrener.queue": remove_account(row.task_queue),
-            "warrener.attempt.number": number - (row.cache_attempts or 0),
+            "warrener.attempt.number": number,
             "warrener.attempt.outcome": ending.value,
             "warrener.attempt.queue_time_s": ((started_at or now) - queued_at).total_seconds(),
             "warrener.attempt.run_time_s": None if started_at is None else (now - started_at).total_seconds(),

@@ -105,6 +105,25 @@ class TemporaryFileGraph:
     numbers: Mapping[str, int]
 
 
+@dataclass(frozen=True, slots=True)
+class RunDependencyGraph:
+    """The dependencies between the tasks of a run, without map items and helpers, by task number.
+
+    Attributes:
+        source: The digest of the definition that the run had when this was read.
+        needs: The upstream tasks of each task, each with whether it is followed item by item.
+        positions: The position of each task in an order in which they could run.
+        maps: The tasks with `for_each`.
+        final_tasks: The `finally` tasks.
+    """
+
+    source: str
+    needs: Mapping[int, Mapping[int, bool]]
+    positions: Mapping[int, int]
+    maps: set[int]
+    final_tasks: set[int]
+
+
 class LargeRunOperationCursors:
     """Remembers, for each large run, at which task a cancel, pause or resume continues in the next tick."""
 
@@ -155,8 +174,7 @@ class UnfinishedRuns:
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
     """The results so far of submissions that span several ticks, keyed by message body."""
-    has_jobs_in_run_dir: dict[str, bool] = field(default_factory=dict)
-    """The recent results of `may_work_in_run_dir`, by the digest of the definition."""
+    dependency_graphs: dict[RunId, RunDependencyGraph] = field(default_factory=dict)
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
     overdue_drivers: set[RunId] = field(default_factory=set)
     """The runs whose driver is in the grace period after its lease."""
@@ -197,6 +215,7 @@ class UnfinishedRuns:
         self.throttles.pop(run, None)
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)
+        self.dependency_graphs.pop(run, None)
         self.overdue_drivers.discard(run)
         self.cursors.clear(run)
 

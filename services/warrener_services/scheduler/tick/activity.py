@@ -61,8 +61,8 @@ class TickActivity:
         worker: str | None,
         exit_code: int | None,
     ) -> None:
-        """Record the end of a task's in-flight attempt, before the row changes. Cache attempts are left out."""
-        if row.cache_attempts and row.is_cache_attempt:
+        """Record the end of a task's in-flight attempt, before the row changes. Work on files is left out."""
+        if row.is_file_request:
             return
         ending = _SUCCEEDED
         if transition != "succeed":

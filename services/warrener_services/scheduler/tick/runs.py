@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
@@ -24,8 +23,7 @@ from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row
-from warrener.workflows.spec.job_files import may_work_in_run_dir
-from warrener_services.scheduler.state.runs import MAX_CACHED_DIGESTS, ChunkedRunExpansion
+from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.activity import TickActivity, get_run_start
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts
@@ -157,16 +155,6 @@ class TickRuns:
         """Return the parsed form of a stored definition. Its plan is read from the database unless it is cached."""
         new = self.definitions.get(digest)
         return WorkflowDefinition.load_stored(text, lambda: self._tx.runs.get_plan(digest) if new is None else new.plan)
-
-    def has_jobs_in_run_dir(self, run: RunId) -> bool:
-        """Return whether a job of a run may work directly in the run directory, and so could modify any file in it."""
-        digest, known = self.read_many({run})[run].digest, self._state.runs.has_jobs_in_run_dir
-        if digest not in known:
-            if len(known) >= MAX_CACHED_DIGESTS:
-                known.clear()
-            text = self.get_definition(digest)
-            known[digest] = text is None or may_work_in_run_dir(json.loads(text))
-        return known[digest]
 
     def save_definition(self, definition: WorkflowDefinition) -> None:
         """Save a definition when this tick commits, unless it is known to be stored already."""

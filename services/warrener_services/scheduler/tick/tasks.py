@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import (
@@ -36,7 +37,11 @@ class TickTasks:
         self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}
         """The tasks that became ready after their start deadline, each with the name of its last dependency."""
         self.new_helpers: dict[RunId, list[TaskRow]] = {}
-        """The tasks that this tick has added to delete, check or recreate temporary outputs, in ascending order."""
+        """The helper tasks that this tick has added, in ascending order."""
+        self.input_queries: dict[tuple[Any, ...], list[tuple[TaskRow, str]]] = {}
+        """The jobs that wait for the digests of their inputs, with their queries, by the workers that can answer."""
+        self.ancestors: dict[TaskRef, Any] = {}
+        """The upstream manifests of the maps whose items have needed them in this tick."""
         self.await_tickets: dict[tuple[RunId, LastAwaitRecord], str] = {}
         """The tickets of the waits for `awaits` conditions that began in this tick. Equal waits share a ticket."""
         self._propagated = self._counted = 0  # Positions in `finished`.

@@ -294,7 +294,6 @@ class Tick:
                 message,
                 exit_code,
                 was_circuit_open,
-                row.is_cache_attempt,
                 row.ready_at,
                 row.job_id,
                 row.node,

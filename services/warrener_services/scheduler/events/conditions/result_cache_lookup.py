@@ -43,20 +43,26 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
     result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
     if result is not None and result.output is None:
         return _follow_leader(check_context, wait, condition, result)
-    is_missing = result is not None and result.ticket == condition.missing_ticket
-    if condition.force or is_missing:
-        reason: str | None = FORCED_REASON if condition.force else condition.missing_reason
-    else:
-        reason = find_miss_reason(
-            journal.tx, result, condition.task_id, condition.parts, ttl=condition.ttl, now=wait.at
+    reason = (
+        FORCED_REASON
+        if condition.force
+        else find_miss_reason(
+            journal.tx,
+            result,
+            condition.task_id,
+            condition.parts,
+            ttl=condition.ttl,
+            now=wait.at,
+            project_outputs=condition.project_outputs,
         )
+    )
     if result is not None and reason is None:
         _count_lookup(check_context, wait, condition, counted or "hits")
         producer = {"run": result.run, "n": result.n, "attempt": result.attempt}
         hit = {
             "output": result.output,
             "producer": producer,
-            "holder": result.holder._asdict(),
+            "files": result.files,
             "ticket": result.ticket,
             "counted": condition.progress.counted,
         }
@@ -76,7 +82,6 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
     )
     journal.rows.results.put(result)
     check_context.cache[CACHE_TOPIC, key] = result
-    journal.cache_stats[wait.project]["gone"] += is_missing
     message = f"cache miss ({reason}); the key is {key}"
     _count_lookup(check_context, wait, condition, "executed")
     return WaitConditionResult(TaskWakeReason.LEAD, message, {"has_followed": counted == "waited", "reason": reason})

@@ -1,0 +1,115 @@
+"""The interfaces of stores, and of the hosts on which jobs get their files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef
+from warrener.files.directory_store import DirectoryStore, StoredContent
+from warrener.files.manifest import Entry
+from warrener.files.workspace import CollectedOutputs, FailedOutputs, WorkspacePlan
+from warrener.fs.site_layout import SiteLayout
+
+WaitReporter = Callable[[str], None]
+"""Receives a message for users about what an attempt is waiting for."""
+ProgressReporter = Callable[[int], None]
+"""Receives the number of bytes that have been transferred since its last call."""
+
+
+class MissingContentError(TaskFailedError):
+    """The outputs of upstream tasks are in no store. `tasks` has their numbers, and the scheduler decides what to do.
+
+    `name` is the path of one of them. It is empty if their manifests are missing.
+    """
+
+    def __init__(self, name: str, tasks: Collection[int]) -> None:
+        super().__init__(FailureCause.MISSING, name or "an upstream output")
+        self.tasks = sorted(tasks)
+
+
+class ContentStore(Protocol):
+    """Keeps the contents of one project's files by key. A key starts with the SHA-256 digest of its content.
+
+    Content becomes visible only when it is complete and verified, and damaged content counts as missing. A method
+    waits while the store is temporarily unreachable, and raises `OSError` for any other problem.
+    """
+
+    @property
+    def name(self) -> str:
+        """Identifies the store in manifests. It is empty for the directory of the worker's own site."""
+        ...
+
+    async def find_missing(self, keys: Collection[str]) -> set[str]:
+        """Return the keys that the store does not have."""
+        ...
+
+    async def put(self, files: Mapping[str, Path], on_progress: ProgressReporter) -> None:
+        """Store local files by key. Raise `DigestMismatchError` if one does not match, which is then not stored."""
+        ...
+
+    async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
+        """Copy contents into a local store, and return the keys of those that are missing."""
+        ...
+
+    async def list_contents(self) -> Sequence[StoredContent]:
+        """Return everything that the store has."""
+        ...
+
+    async def delete(self, keys: Collection[str]) -> None:
+        """Delete contents, if they exist."""
+        ...
+
+
+class AbsoluteInputs(NamedTuple):
+    """The paths that a job reads in place on its host.
+
+    Attributes:
+        declared: The absolute paths and patterns in its `inputs`, which must exist.
+        named: The absolute paths that its command names. Only those that are readable files count.
+        is_fast: Whether the size and modification time of a file stand for its content.
+    """
+
+    declared: Sequence[str]
+    named: Sequence[str]
+    is_fast: bool = False
+
+
+class JobHost(Protocol):
+    """The file system on which a target's jobs work. Each method does what that of `Workspace` does, on that host.
+
+    Attributes:
+        site: Warrener's directories there.
+        name: The name by which users reach the host.
+        is_local: Whether it is the worker's own file system, so that jobs can see the workflow's directory.
+    """
+
+    site: SiteLayout
+    name: str
+    is_local: bool
+
+    def get_store(self, project: str) -> ContentStore:
+        """Return the store from which `fill` takes contents, and into which `collect` puts them."""
+        ...
+
+    async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
+        """Return the files at absolute paths. Raise `TaskFailedError` if a declared one is missing or not allowed."""
+        ...
+
+    async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
+        """Prepare an attempt's directory. Only a local host may use the `source` of an entry."""
+        ...
+
+    async def collect(self, ref: AttemptRef, project: str) -> CollectedOutputs:
+        """Store the outputs of a successful job."""
+        ...
+
+    async def keep_failed(self, ref: AttemptRef, project: str, tails: Collection[str]) -> FailedOutputs:
+        """Keep what a failed job has written."""
+        ...
+
+    async def remove(self, ref: AttemptRef) -> None:
+        """Remove an attempt's directory, if it exists."""
+        ...

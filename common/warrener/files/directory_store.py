@@ -1,0 +1,289 @@
+"""A store of contents in a directory, which also gives them to jobs as regular files.
+
+    <root>/<first two characters>/<key>                  the content
+    <root>/<first two characters>/<key>.<mode>.<mtime>   a copy of large content, for links that need other metadata
+    <root>/incoming/                                     content that has not been verified yet
+
+Nothing in the directory is trusted. Small content is verified whenever it is copied. Large content is verified whenever
+its change time has moved (see `digests.py`), because jobs get it as a hard link and could write to it. Content that
+does not match its key is deleted, and is then missing like any other.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import secrets
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from warrener.core.system import try_reflink
+from warrener.files.digests import DigestCache, get_signature, lock, read_chunks
+from warrener.files.manifest import KEY_PATTERN, Entry
+from warrener.fs.safe_io import open_regular_file
+
+MIN_LINKED_BYTES = 16 * 1024 * 1024
+"""The size from which a job gets a hard link instead of a copy, unless the file system can clone files."""
+
+_INCOMING = "incoming"
+_MAX_SINGLE_SYNCS = 1_000
+
+
+class StoredContent(NamedTuple):
+    """One content of a store. `stored_at_s` is the Unix time at which it was last stored or linked."""
+
+    key: str
+    size_bytes: int
+    stored_at_s: float
+
+
+class DigestMismatchError(OSError):
+    """Content does not have the digest that it should have."""
+
+
+class DirectoryStore:
+    """The contents of one project on one file system. All methods block on disk I/O, and may raise `OSError`."""
+
+    def __init__(self, root: Path, digests: DigestCache) -> None:
+        self.root, self.digests = root, digests
+
+    def get_path(self, key: str) -> Path:
+        """Return where the content with a key is kept. Raise `OSError` if the key is malformed."""
+        if not KEY_PATTERN.fullmatch(key):
+            raise OSError(f"{key[:100]!r} is not the key of any content")
+        return self.root / key[:2] / key
+
+    def find_missing(self, keys: Iterable[str]) -> set[str]:
+        """Return the keys that the store does not have. This does not verify the others."""
+        return {key for key in keys if not os.path.lexists(self.get_path(key))}
+
+    @contextmanager
+    def open(self, key: str) -> Iterator[int]:
+        """Yield a descriptor of verified content. Raise `FileNotFoundError` if it is missing or was damaged."""
+        with self._open_verified(self.get_path(key), key) as descriptor:
+            yield descriptor
+
+    def read(self, key: str) -> bytes:
+        """Return verified content, with the same errors as `open`."""
+        with self.open(key) as descriptor:
+            return b"".join(read_chunks(descriptor))
+
+    def list_contents(self) -> Iterator[StoredContent]:
+        """Yield everything that the store has. The size of a content includes its copies."""
+        for shard in self.root.glob("??"):
+            found: dict[str, StoredContent] = {}
+            for path in shard.iterdir():
+                with suppress(FileNotFoundError):
+                    stats, key = path.lstat(), path.name.partition(".")[0]
+                    _, size_bytes, at_s = found.get(key, (key, 0, 0.0))
+                    found[key] = StoredContent(key, size_bytes + stats.st_size, max(at_s, stats.st_ctime))
+            yield from (content for content in found.values() if KEY_PATTERN.fullmatch(content.key))
+
+    def delete(self, keys: Iterable[str]) -> None:
+        """Delete contents, if they exist. Jobs keep the files that they already have."""
+        for path in map(self.get_path, keys):
+            try:
+                has_copies = path.lstat().st_size >= MIN_LINKED_BYTES
+            except FileNotFoundError:
+                has_copies = True
+            for copy in (path, *(path.parent.glob(f"{path.name}.*") if has_copies else ())):
+                copy.unlink(missing_ok=True)
+
+    def add_bytes(self, data: bytes) -> str:
+        """Store a small content, such as a manifest, and return its key."""
+        self.receive(key := hashlib.sha256(data).hexdigest(), [data])
+        return key
+
+    def receive(self, key: str, chunks: Iterable[bytes]) -> None:
+        """Store content once it is complete. Raise `DigestMismatchError` if it does not match its key."""
+        with self._create(self.get_path(key), key) as descriptor:
+            _write_verified(chunks, descriptor, key)
+
+    def add_copy(self, entry: Entry, source: int) -> None:
+        """Store a clone or a copy of an open file. Raise `DigestMismatchError` if it is not the entry's content."""
+        with self._create(self.get_path(entry.key), entry.key) as descriptor:
+            copy_content(source, descriptor, entry, self.digests)
+
+    def adopt(self, key: str, path: Path) -> None:
+        """Move a file into the store. It must be on the same file system, and no process may still write to it.
+
+        Raises:
+            DigestMismatchError: If it does not match its key. The file is then deleted.
+        """
+        with open_regular_file(path) as file:
+            if self.digests.get_digest(file.fileno(), is_final=True) != key[:64]:
+                path.unlink()
+                raise DigestMismatchError("its content does not have the expected digest")
+            self._install(file.fileno(), path, self.get_path(key), key)
+
+    def get_incoming_path(self, name: str) -> Path:
+        """Return a path at which content can be assembled for `adopt`. The collector removes abandoned files there."""
+        (self.root / _INCOMING).mkdir(mode=0o700, parents=True, exist_ok=True)
+        return self.root / _INCOMING / name
+
+    def sync(self, keys: Iterable[str]) -> None:
+        """Flush contents to disk, so that they survive a power failure."""
+        paths = {*map(self.get_path, keys)}
+        if len(paths) > _MAX_SINGLE_SYNCS:
+            os.sync()
+            return
+        for path in (*paths, *{path.parent for path in paths}):
+            with suppress(FileNotFoundError):
+                _sync(path)
+
+    def check_out(self, entry: Entry, path: Path, *, may_link: bool) -> bool:
+        """Create a regular file with an entry's content, mode and time, and return whether it is a hard link.
+
+        The content comes from the store, or from the entry's `source`. The user's file is linked only if this process
+        cannot write to it.
+
+        Raises:
+            FileNotFoundError: If the content is missing or was damaged.
+            DigestMismatchError: If the source has changed since it was hashed.
+        """
+        may_link &= entry.size_bytes >= MIN_LINKED_BYTES
+        with open_regular_file(Path(entry.source or self.get_path(entry.key))) as origin:
+            try:
+                if may_link and not _can_clone(origin.fileno(), path) and self._link(entry, origin.fileno(), path):
+                    return True
+                with _create_file(path) as descriptor:
+                    copy_content(origin.fileno(), descriptor, entry, self.digests)
+            except DigestMismatchError:
+                if entry.source:
+                    raise
+                self.delete([entry.key])
+                raise FileNotFoundError(f"the stored content of {entry.path} was damaged") from None
+        return False
+
+    def unlink(self, path: Path) -> None:
+        """Remove a hard link from `check_out`, without making the next user of its content verify that again."""
+        with suppress(OSError), open_regular_file(path) as file, self.digests.keep_digest(file.fileno()):
+            path.unlink()
+
+    def _link(self, entry: Entry, origin: int, path: Path) -> bool:
+        is_protected = entry.source and not os.access(entry.source, os.W_OK)
+        if is_protected and self._try_link(Path(entry.source), entry, path):
+            return True
+        stored = self.get_path(entry.key)
+        copy = stored.with_name(f"{entry.key}.{entry.mode:o}.{entry.mtime_ns}")
+        with lock(stored):
+            if any(self._try_link(candidate, entry, path) for candidate in (stored, copy)):
+                return True
+            new = copy if os.path.lexists(stored) else stored
+            if _has_metadata(stored, entry) or _has_metadata(copy, entry):
+                return False  # This file system has no hard links.
+            with self._create(new, entry.key) as descriptor:
+                copy_content(origin, descriptor, entry, self.digests)
+            return self._try_link(new, entry, path)
+
+    def _try_link(self, original: Path, entry: Entry, path: Path) -> bool:
+        if not _has_metadata(original, entry):
+            return False
+        with suppress(OSError), self._open_verified(original, entry.key) as descriptor:
+            with self.digests.keep_digest(descriptor):
+                os.link(original, path)
+            if os.path.samestat(path.lstat(), os.fstat(descriptor)):
+                return True
+            path.unlink()  # The original was replaced in the meantime.
+        return False
+
+    @contextmanager
+    def _open_verified(self, path: Path, key: str) -> Iterator[int]:
+        with open_regular_file(path) as file:
+            if self.digests.get_digest(file.fileno(), is_final=True) != key[:64]:
+                if path.parent.parent == self.root:
+                    path.unlink(missing_ok=True)
+                raise FileNotFoundError(f"the stored content {key} was damaged")
+            yield file.fileno()
+
+    @contextmanager
+    def _create(self, path: Path, key: str) -> Iterator[int]:
+        temporary = self.get_incoming_path(secrets.token_hex(16))
+        with _create_file(temporary) as descriptor:
+            yield descriptor
+            self._install(descriptor, temporary, path, key)
+
+    def _install(self, descriptor: int, temporary: Path, path: Path, key: str) -> None:
+        """Rename a verified file to its place. This replaces an earlier copy, which may have been damaged."""
+        stats = os.fstat(descriptor)
+        if stats.st_size < MIN_LINKED_BYTES:
+            os.fchmod(descriptor, stat.S_IMODE(stats.st_mode) & 0o111 | 0o444)
+        else:
+            _sync(temporary)  # After a power failure, the remembered digest must not describe unwritten data.
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with lock(stats.st_ino):
+            temporary.rename(path)
+            self.digests.remember(os.fstat(descriptor), key[:64])
+
+
+def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -> None:
+    """Clone or copy an open file into an empty one, and give that the entry's mode and time.
+
+    Raises:
+        DigestMismatchError: If the file does not have the entry's content.
+    """
+    before = get_signature(os.fstat(source))
+    if entry.size_bytes >= MIN_LINKED_BYTES and try_reflink(source, target):
+        if digests.get_digest(source) != entry.digest or (
+            get_signature(os.fstat(source)) != before and digests.get_digest(target, is_final=True) != entry.digest
+        ):
+            raise DigestMismatchError(f"{entry.path} changed while it was copied")
+    else:
+        _write_verified(read_chunks(source), target, entry.digest, entry.path)
+    os.fchmod(target, entry.mode)
+    os.utime(target, ns=(entry.mtime_ns, entry.mtime_ns))
+
+
+def _write_verified(chunks: Iterable[bytes], descriptor: int, key: str, name: str = "") -> None:
+    digest, offset = hashlib.sha256(), 0
+    for chunk in chunks:
+        digest.update(chunk)
+        end, rest = offset + len(chunk), memoryview(chunk)
+        while rest and (chunk[0] or chunk.count(0) < len(chunk)):  # A sparse file keeps its holes.
+            rest = rest[os.pwrite(descriptor, rest, end - len(rest)) :]
+        offset = end
+    os.ftruncate(descriptor, offset)
+    if digest.hexdigest() != key[:64]:
+        raise DigestMismatchError(f"{name} changed while it was copied" if name else f"the content {key} is damaged")
+
+
+@contextmanager
+def _create_file(path: Path) -> Iterator[int]:
+    """Yield a descriptor of a new file, which is removed if the block raises an exception."""
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    try:
+        yield descriptor
+    except BaseException:
+        path.unlink(missing_ok=True)
+        raise
+    finally:
+        os.close(descriptor)
+
+
+def _can_clone(source: int, path: Path) -> bool:
+    with _create_file(path) as descriptor:
+        path.unlink()
+        return try_reflink(source, descriptor)
+
+
+def _has_metadata(path: Path, entry: Entry) -> bool:
+    try:
+        stats = path.lstat()
+    except OSError:
+        return False
+    return (stats.st_mode & 0o777, stats.st_mtime_ns, stats.st_size) == (entry.mode, entry.mtime_ns, entry.size_bytes)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
+            raise
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,296 @@
+"""Manifests, which list files with their digests, modes and modification times, and the patterns that select them."""
+
+from __future__ import annotations
+
+import fnmatch
+import hashlib
+import json
+import posixpath
+import re
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
+from itertools import groupby, takewhile
+from typing import Literal, NamedTuple
+
+KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
+"""The form of the keys under which stores keep content: its SHA-256 digest, and the `tag` of a temporary output."""
+NO_TASK = -1
+
+_MAX_MERGED_ENTRIES = 100
+_MAX_PATH_LENGTH = 4_096
+
+
+class Entry(NamedTuple):
+    """A file, directory or symbolic link.
+
+    Attributes:
+        path: The path, with `/` as its separator.
+        kind: `removed` hides what earlier manifests have at and below the path.
+        mode: The permission bits.
+        mtime_ns: The modification time, in nanoseconds since the epoch.
+        size_bytes: The size of a file.
+        digest: The SHA-256 digest of a file.
+        target: The target of a symbolic link.
+        tag: Keeps a temporary output apart from other files with equal content, so that it can be deleted alone.
+        store: The name of the store that received the content, unless that is the run's own.
+        task: The number of the task that wrote it. Only a combination of several tasks' manifests has this.
+        is_in_project: Whether its task wrote it in the workflow's directory, where later tasks may have changed it.
+        source: The absolute path on this host of a file that belongs to the user. It is never serialized.
+    """
+
+    path: str
+    kind: Literal["file", "directory", "link", "removed"]
+    mode: int = 0
+    mtime_ns: int = 0
+    size_bytes: int = 0
+    digest: str = ""
+    target: str = ""
+    tag: str = ""
+    store: str = ""
+    task: int = NO_TASK
+    is_in_project: bool = False
+    source: str = ""
+
+    @property
+    def key(self) -> str:
+        """The key of a file's content in a store."""
+        return f"{self.digest}-{self.tag}" if self.tag else self.digest
+
+    @property
+    def resolved_target(self) -> str:
+        """The path to which a symbolic link points, relative to the same directory as `path`."""
+        return posixpath.normpath(posixpath.join(posixpath.dirname(self.path), self.target))
+
+    @property
+    def identity(self) -> str:
+        """What a result can depend on. The modification time is left out, so that `touch` reruns nothing."""
+        return f"{self.kind} {self.digest}{self.target} {self.mode if self.kind == 'file' else 0:o}"
+
+
+class InvalidManifestError(OSError):
+    """A manifest is malformed, or has a path or a link that leads outside its directory."""
+
+
+class Manifest:
+    """An immutable set of entries. Its `removed` entries apply to earlier manifests, and not to its own entries."""
+
+    def __init__(self, entries: Iterable[Entry] = ()) -> None:
+        self.entries: dict[str, Entry] = {}
+        self.removed: set[str] = set()
+        for entry in entries:
+            if entry.kind == "removed":
+                self.removed.add(entry.path)
+            else:
+                self.entries[entry.path] = entry
+
+    def __len__(self) -> int:
+        return len(self.entries) + len(self.removed)
+
+    def __iter__(self) -> Iterator[Entry]:
+        """Yield the `removed` entries, and then the others. A directory comes before its contents."""
+        yield from (Entry(path, "removed") for path in sorted(self.removed))
+        yield from map(self.entries.__getitem__, self._paths)
+
+    @cached_property
+    def _paths(self) -> list[str]:
+        return sorted(self.entries)
+
+    @property
+    def content_digest(self) -> str:
+        """A digest that is equal for manifests with the same paths, contents and modes."""
+        text = json.dumps([(entry.path, entry.identity) for entry in self if entry.kind != "removed"])
+        return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+    def to_bytes(self) -> bytes:
+        return json.dumps([entry[:-1] for entry in self], separators=(",", ":")).encode()
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Manifest:
+        """Parse the result of `to_bytes`. Call `validate` before creating its files anywhere.
+
+        Raises:
+            InvalidManifestError: If the data is malformed.
+        """
+        try:
+            return cls(map(parse_entry, json.loads(data)))
+        except (ValueError, TypeError, RecursionError) as error:
+            raise InvalidManifestError(f"the manifest is malformed: {error}") from error
+
+    def validate(self) -> Manifest:
+        """Return this manifest if creating its entries in a directory touches nothing outside of it.
+
+        Raises:
+            InvalidManifestError: With the name of the first entry that would.
+        """
+        for path in (*self.removed, *self.entries):
+            if not is_inner_path(path):
+                raise InvalidManifestError(
+                    f"the manifest has the path {path[:200]!r}, which leads outside its directory"
+                )
+        for parent in {parent for path in self.entries for parent in iter_parents(path)} & self.entries.keys():
+            if self.entries[parent].kind != "directory":
+                raise InvalidManifestError(f"the manifest has paths below {parent!r}, which is not a directory")
+        for entry in self.entries.values():
+            if entry.kind == "link" and not is_inner_link(entry):
+                raise InvalidManifestError(f"the link {entry.path!r} leads outside its directory: {entry.target[:200]}")
+        return self
+
+    def select(self, pattern: str) -> Iterator[Entry]:
+        """Yield the entries that match a path or pattern, or are inside a directory that does. `.` selects all."""
+        prefix = "" if pattern == "." else pattern.partition("*")[0]
+        paths = self._paths
+        following = (paths[i] for i in range(bisect_left(paths, prefix), len(paths)))
+        for path in takewhile(lambda path: path.startswith(prefix), following):
+            if is_selected(path, pattern):
+                yield self.entries[path]
+
+
+def parse_entry(fields: Sequence[object]) -> Entry:
+    """Return the entry for a list of its serialized fields. Raise `ValueError` or `TypeError` if one is invalid."""
+    entry = Entry(*fields[:-1] if len(fields) == len(Entry._fields) else fields)  # type: ignore[arg-type]
+    if (
+        tuple(map(type, entry)) != (str, str, int, int, int, str, str, str, str, int, bool, str)
+        or entry.kind not in ("file", "directory", "link", "removed")
+        or not (0 <= entry.mode <= 0o777 and 0 <= entry.size_bytes < 2**63 and abs(entry.mtime_ns) < 2**63)
+        or (entry.kind == "file" and not KEY_PATTERN.fullmatch(entry.key))
+    ):
+        raise ValueError(f"invalid entry for {str(entry.path)[:200]!r}")
+    return entry
+
+
+def overlay(layers: Iterable[Iterable[Entry]]) -> Manifest:
+    """Return the result of applying lists of entries one after the other. Each list starts with its removals."""
+    entries: dict[str, Entry] = {}
+    removed: list[Entry] = []
+    children: dict[str, set[str]] = {}
+
+    def remove(path: str) -> None:
+        pending = [path]
+        while pending:
+            entries.pop(current := pending.pop(), None)
+            pending += children.pop(current, ())
+
+    for entry in (entry for layer in layers for entry in layer):
+        if entry.kind != "directory":
+            remove(entry.path)
+        if entry.kind == "removed":
+            removed.append(entry)
+            continue
+        entries[child := entry.path] = entry
+        for parent in iter_parents(entry.path):
+            if parent in entries and entries[parent].kind != "directory":
+                del entries[parent]
+            children.setdefault(parent, set()).add(child)
+            child = parent
+    return Manifest([*removed, *entries.values()])
+
+
+class FileView:
+    """The files that a sequence of manifests leaves, each of which is paired with the number of its task.
+
+    A large manifest is searched in place, so that the cost of a selection does not depend on its size.
+    """
+
+    def __init__(self, layers: Iterable[tuple[int, Manifest]] = ()) -> None:
+        self._layers: list[tuple[int, Manifest]] = []
+        for is_small, group in groupby(layers, lambda layer: len(layer[1]) <= _MAX_MERGED_ENTRIES):
+            self._layers += [(NO_TASK, overlay(_assign(*layer) for layer in group))] if is_small else group
+
+    def select(self, pattern: str) -> list[Entry]:
+        """Return what `Manifest.select` would for the combined manifests, with the `task` of each entry."""
+        found: list[Entry] = []
+        for task, manifest in self._layers:
+            kept = (entry for entry in found if not _is_replaced(entry.path, manifest))
+            found = [*kept, *_assign(task, manifest.select(pattern))]
+        return [*overlay([found])] if len(self._layers) > 1 else found
+
+    def select_with_targets(self, patterns: Iterable[str]) -> Manifest:
+        """Return the entries that any pattern selects, and those to which the symbolic links among them point."""
+        found: dict[str, Entry] = {}
+        pending = [*patterns]
+        while pending:
+            new = [entry for entry in self.select(pending.pop()) if entry.path not in found]
+            found.update((entry.path, entry) for entry in new)
+            pending += (entry.resolved_target for entry in new if entry.kind == "link")
+        return Manifest(found.values())
+
+    def is_replaced(self, path: str) -> bool:
+        """Return whether a task has written or removed a path, or replaced a directory that contains it."""
+        return any(_is_replaced(path, manifest) for _, manifest in self._layers)
+
+    def combine(self) -> Manifest:
+        """Return one manifest that has the same effect as all of them."""
+        return overlay(_assign(*layer) for layer in self._layers)
+
+
+def _assign(task: int, entries: Iterable[Entry]) -> Iterable[Entry]:
+    return entries if task == NO_TASK else (e if e.task != NO_TASK else e._replace(task=task) for e in entries)
+
+
+def _is_replaced(path: str, manifest: Manifest) -> bool:
+    return any(
+        name in manifest.removed or (name in manifest.entries and manifest.entries[name].kind != "directory")
+        for name in (path, *iter_parents(path))
+    )
+
+
+def iter_parents(path: str) -> Iterator[str]:
+    """Yield the directories that contain a relative path, from the innermost outwards."""
+    while path := path.rpartition("/")[0]:
+        yield path
+
+
+def is_inner_path(path: str) -> bool:
+    """Return whether a path is normalized and relative, and stays inside its base directory."""
+    return len(path) <= _MAX_PATH_LENGTH and "\0" not in path and {"", ".", ".."}.isdisjoint(path.split("/"))
+
+
+def is_inner_link(link: Entry) -> bool:
+    """Return whether a symbolic link stays inside the base directory, whatever other such links it passes through."""
+    is_normal = posixpath.normpath(link.target) == link.target.removeprefix("./").removesuffix("/")
+    return is_normal and is_inner_path(link.resolved_target)
+
+
+def matches_glob(pattern: str, name: str) -> bool:
+    """Return whether a name matches one path component. As in a shell, `*` does not match a leading dot."""
+    if "*" not in pattern:
+        return pattern == name
+    only_star = pattern.replace("[", "[[]").replace("?", "[?]")
+    return name.startswith(".") <= pattern.startswith(".") and fnmatch.fnmatchcase(name, only_star)
+
+
+def is_selected(path: str, pattern: str) -> bool:
+    """Return whether a path matches a pattern, or is inside a directory that does. `.` selects every path."""
+    if "*" not in pattern:
+        return pattern in (".", path) or path.startswith(f"{pattern}/")
+    expected, parts = pattern.split("/"), path.split("/")
+    return len(expected) <= len(parts) and all(map(matches_glob, expected, parts))
+
+
+class PathPatterns:
+    """Tests many paths against many normalized paths and patterns. `path in patterns` is `is_selected` for any."""
+
+    def __init__(self, patterns: Iterable[str]) -> None:
+        self._plain = set(patterns)
+        self._globs = [pattern for pattern in self._plain if "*" in pattern]
+
+    def __contains__(self, path: str) -> bool:
+        return (
+            path in self._plain
+            or not self._plain.isdisjoint(iter_parents(path))
+            or any(is_selected(path, pattern) for pattern in self._globs)
+        )
+
+    @cached_property
+    def _parents(self) -> set[str]:
+        return {parent for pattern in self._plain for parent in iter_parents(pattern)}
+
+    def overlaps(self, path: str) -> bool:
+        """Return whether a path is selected, or is a directory that may contain a path that is."""
+        parts = path.split("/")
+        return (
+            path in self
+            or path in self._parents
+            or any(all(map(matches_glob, pattern.split("/"), parts)) for pattern in self._globs)
+        )

@@ -1,0 +1,283 @@
+"""A worker's access to the files of runs: loading manifests, and copying contents between stores.
+
+Every worker has the store in its site's directory, through which all transfers pass. That is also the *home* store of
+a run, which has all its manifests, unless the run keeps its files in a bucket or at another site. The outputs of a job
+stay in the store of the job's host if other workers of the run can get them from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import groupby
+from pathlib import Path
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.sizes import format_binary_size
+from warrener.files.base import ContentStore, MissingContentError, ProgressReporter, WaitReporter
+from warrener.files.digests import read_chunks
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
+from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, overlay
+from warrener.files.workspace import open_store
+from warrener.fs.safe_io import open_regular_file
+from warrener.fs.site_layout import SiteLayout
+from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import FilesRequest, Layer
+
+_MAX_CACHED_ENTRIES = 500_000
+_MIN_REPORTED_BYTES = 1024 * 1024
+
+
+class LocalStore:
+    """A `DirectoryStore` as a `ContentStore`."""
+
+    name = ""
+
+    def __init__(self, directory: DirectoryStore) -> None:
+        self._directory = directory
+
+    async def find_missing(self, keys: Collection[str]) -> set[str]:
+        return await run_in_thread(self._directory.find_missing, keys)
+
+    async def put(self, files: Mapping[str, Path], on_progress: ProgressReporter) -> None:
+        def put() -> None:
+            for key, path in files.items():
+                with open_regular_file(path) as file:
+                    self._directory.receive(key, read_chunks(file.fileno()))
+            self._directory.sync(files)
+
+        await run_in_thread(put)
+
+    async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
+        def get() -> set[str]:
+            missing = set(keys)
+            for key in keys:
+                with suppress(FileNotFoundError), self._directory.open(key) as descriptor:
+                    if into.root != self._directory.root:
+                        into.receive(key, read_chunks(descriptor))
+                    missing.discard(key)
+            return missing
+
+        return await run_in_thread(get)
+
+    async def list_contents(self) -> Sequence[StoredContent]:
+        return await run_in_thread(lambda: [*self._directory.list_contents()])
+
+    async def delete(self, keys: Collection[str]) -> None:
+        await run_in_thread(self._directory.delete, keys)
+
+
+class SiteFiles:
+    """The stores that one worker can reach. All attempts of the worker share this object.
+
+    Args:
+        site: The worker's site.
+        open_store: Returns a project's store by its name, or None if this worker cannot reach it.
+        home: The name of the store in which runs keep their files, unless that is the site's directory.
+    """
+
+    def __init__(
+        self, site: SiteLayout, open_store: Callable[[str, str], ContentStore | None] = lambda *_: None, home: str = ""
+    ) -> None:
+        self.site, self.open_store, self.home = site, open_store, home
+        self.manifests: dict[tuple[str, str], Manifest] = {}
+        """The manifests that were read recently, by project and digest."""
+        self.cached_entries = 0
+
+    def open(self, project: str, report_wait: WaitReporter = lambda _: None, *, run_site: str = "") -> RunFiles:
+        """Return the files of a project's runs. `run_site` names the site of a run, if that is not the worker's.
+
+        Raises:
+            TaskFailedError: If this worker cannot reach the run's home store.
+        """
+        name = self.home or (run_site and f"site:{run_site}")
+        home = self.open_store(project, name) if name else None
+        if name and home is None:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the run's files are at site {run_site}, which this worker cannot access; if that is the right "
+                f"site, set WARRENER_OTHER_SITES={run_site}=ssh://HOST/DIRECTORY on the worker, "
+                "where DIRECTORY is that site's WARRENER_SITE_ROOT",
+            )
+        return RunFiles(self, project, home, report_wait)
+
+
+class RunFiles:
+    """The files of one project, for one attempt or request. All methods may raise `OSError`.
+
+    Attributes:
+        local: The project's store in the directory of the worker's site.
+    """
+
+    def __init__(self, site: SiteFiles, project: str, home: ContentStore | None, report_wait: WaitReporter) -> None:
+        self._site, self._project, self._home, self._report_wait = site, project, home, report_wait
+        self.local = open_store(site.site, project)
+
+    async def load(self, layers: Sequence[Layer]) -> FileView:
+        """Return the files that upstream tasks have left. Raise `MissingContentError` if a manifest is missing."""
+        manifests = await self.load_manifests({layer.manifest for layer in layers})
+        return await run_in_thread(build_view, layers, manifests) if layers else FileView()
+
+    async def load_manifests(self, digests: Collection[str], *, are_inputs: bool = False) -> dict[str, Manifest]:
+        """Return those of some manifests that exist. A manifest of inputs may also have absolute paths."""
+        cache = self._site.manifests
+        found = {digest: cache[self._project, digest] for digest in digests if (self._project, digest) in cache}
+
+        def read() -> dict[str, Manifest]:
+            new = {}
+            for digest in {*digests} - found.keys():
+                with suppress(FileNotFoundError):
+                    manifest = Manifest.from_bytes(self.local.read(digest))
+                    new[digest] = manifest if are_inputs else manifest.validate()
+            return new
+
+        if len(found) == len(digests):
+            return found
+        new = await run_in_thread(read)
+        if self._home is not None and (missing := {*digests} - found.keys() - new.keys()):
+            await self._home.get(missing, self.local, lambda _: None)
+            new = await run_in_thread(read)
+        if self._site.cached_entries > _MAX_CACHED_ENTRIES:
+            cache.clear()
+            self._site.cached_entries = 0
+        if not are_inputs:
+            cache.update({(self._project, digest): manifest for digest, manifest in new.items()})
+            self._site.cached_entries += sum(map(len, new.values()))
+        return found | new
+
+    async def save(self, manifest: Manifest, *, is_durable: bool = True) -> str:
+        """Put a manifest into the run's home store, and return its digest. A durable one survives a power failure."""
+
+        def save() -> str:
+            digest = self.local.add_bytes(manifest.to_bytes())
+            self.local.sync([digest] if is_durable else [])
+            return digest
+
+        digest = await run_in_thread(save)
+        if self._home is not None:
+            await self._home.put({digest: self.local.get_path(digest)}, lambda _: None)
+        return digest
+
+    async def add_iteration(self, outputs: Manifest, dispatch: Dispatch) -> Manifest:
+        """Return an attempt's outputs together with those of the earlier iterations of its task, if it has `repeat`."""
+        earlier = [layer._replace(task=NO_TASK) for layer in dispatch.layers if layer.task == dispatch.n]
+        return overlay([(await self.load(earlier)).combine(), outputs]) if earlier else outputs
+
+    async def handle(self, request: FilesRequest) -> Json:
+        """Merge manifests or delete temporary outputs, and return the output of the task that does so."""
+        if request.delete_temporary is not None:
+            await self._delete_temporary(request.delete_temporary)
+        if request.merge is None:
+            return None
+        try:
+            return await self.save(await run_in_thread((await self.load(request.merge.layers)).combine))
+        except MissingContentError as error:
+            return error.tasks
+
+    async def share(self, entries: Sequence[Entry], store: ContentStore | None = None) -> list[Entry]:
+        """Make new outputs available to the run's other workers, and return the entries for their manifest.
+
+        `store` has their contents now. The default is `local`.
+        """
+        name = "" if store is None else store.name
+        if self._home is not None and name != self._home.name:
+            if store is not None and name and (keys := await self._download(store, _list_files(entries))):
+                lost = next(entry for entry in entries if entry.key in keys)
+                raise TaskFailedError(FailureCause.LOST, f"the output {lost.path} was deleted before it was stored")
+            await self.send([entry._replace(store="", source="") for entry in entries], self._home)
+        name = name if self._home is None else ""
+        return [entry._replace(store=name if entry.kind == "file" else "", source="") for entry in entries]
+
+    async def fetch(self, entries: Iterable[Entry]) -> None:
+        """Copy the contents of entries into `local`, unless it has them or they have a `source`.
+
+        Raises:
+            MissingContentError: If some are in no store.
+        """
+        files = [entry for entry in _list_files(entries) if not entry.source]
+        absent = await run_in_thread(self.local.find_missing, {entry.key for entry in files}) if files else set()
+        missing: list[Entry] = []
+        for store, group in self._group_by_store(entry for entry in files if entry.key in absent):
+            keys = absent if store is None else await self._download(store, group)
+            missing += (entry for entry in group if entry.key in keys)
+        if missing:
+            raise MissingContentError(missing[0].path, {entry.task for entry in missing})
+
+    async def send(self, entries: Iterable[Entry], store: ContentStore) -> None:
+        """Copy the contents of entries into a store, unless it has them.
+
+        Raises:
+            MissingContentError: If some are in no store.
+            DigestMismatchError: If the `source` of an entry has changed since it was hashed.
+        """
+        files = _list_files(entries)
+        absent = await store.find_missing({entry.key for entry in files}) if files else set()
+        files = [entry for entry in files if entry.key in absent]
+        await self.fetch(files)
+        if not files or not store.name:
+            return
+        try:
+            paths = {entry.key: Path(entry.source or self.local.get_path(entry.key)) for entry in files}
+            await store.put(paths, self._track("uploading files", files))
+        except (DigestMismatchError, FileNotFoundError):
+            await self.verify(files)
+            raise
+
+    async def verify(self, entries: Sequence[Entry]) -> None:
+        """Raise the errors of `send` unless the files in `local`, and the sources, have their expected contents."""
+
+        def verify() -> None:
+            damaged = []
+            for entry in _list_files(entries):
+                try:
+                    with open_regular_file(Path(entry.source)) if entry.source else self.local.open(entry.key) as file:
+                        if not isinstance(file, int) and self.local.digests.get_digest(file.fileno()) != entry.digest:
+                            raise FileNotFoundError
+                except FileNotFoundError:
+                    if entry.source:
+                        raise DigestMismatchError(f"{entry.path} changed while it was copied") from None
+                    damaged.append(entry)
+            if damaged:
+                raise MissingContentError(damaged[0].path, {entry.task for entry in damaged})
+
+        await run_in_thread(verify)
+
+    async def _delete_temporary(self, manifest: str) -> None:
+        """Delete the temporary outputs that a manifest lists, here and in the stores that received them."""
+        found = (await self.load_manifests([manifest])).get(manifest, Manifest())
+        files = [entry for entry in found if entry.tag]
+        await run_in_thread(self.local.delete, [entry.key for entry in files])
+        for store, group in self._group_by_store(files):
+            if store is not None:
+                await store.delete([entry.key for entry in group])
+
+    def _group_by_store(self, files: Iterable[Entry]) -> Iterable[tuple[ContentStore | None, list[Entry]]]:
+        for name, group in groupby(sorted(files, key=lambda entry: entry.store), lambda entry: entry.store):
+            yield self._site.open_store(self._project, name) if name else self._home, [*group]
+
+    async def _download(self, store: ContentStore, files: Sequence[Entry]) -> set[str]:
+        return await store.get({entry.key for entry in files}, self.local, self._track("downloading files", files))
+
+    def _track(self, label: str, files: Sequence[Entry]) -> ProgressReporter:
+        total_bytes, done_bytes = sum({entry.key: entry.size_bytes for entry in files}.values()), 0
+
+        def update(size_bytes: int) -> None:
+            nonlocal done_bytes
+            done_bytes += size_bytes
+            if total_bytes >= _MIN_REPORTED_BYTES:
+                self._report_wait(f"{label}: {format_binary_size(done_bytes)} of {format_binary_size(total_bytes)}")
+
+        return update
+
+
+def build_view(layers: Sequence[Layer], manifests: Mapping[str, Manifest]) -> FileView:
+    """Return the files of some layers. Raise `MissingContentError` if `manifests` lacks one of theirs."""
+    if missing := {layer.task for layer in layers if layer.manifest not in manifests}:
+        raise MissingContentError("", missing)
+    return FileView((layer.task, manifests[layer.manifest]) for layer in layers)
+
+
+def _list_files(entries: Iterable[Entry]) -> list[Entry]:
+    return [entry for entry in entries if entry.kind == "file"]

@@ -1,0 +1,540 @@
+"""The directory of one attempt on the host of its job: filling it with inputs, and collecting the outputs.
+
+    <site>/work/<attempt>/files/      the job's private directory, which is nested further for each `../` in its inputs
+    <site>/work/<attempt>/support/    what a Python function needs besides its inputs, such as its arguments
+    <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
+    <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
+    <site>/work/<attempt>/outputs     the result of collecting them, which is written before the first one is moved
+    <site>/failed/<run>/<n>/          what the task's latest attempt wrote, if it failed
+
+Nothing refers to the outputs until the scheduler has accepted the attempt's report, so nothing is ever rolled back.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import posixpath
+import shutil
+import stat
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef
+from warrener.files.digests import DigestCache, get_signature
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore
+from warrener.files.manifest import (
+    Entry,
+    Manifest,
+    PathPatterns,
+    is_inner_link,
+    is_inner_path,
+    is_selected,
+    iter_parents,
+    parse_entry,
+)
+from warrener.fs.safe_io import open_directory, open_regular_file, open_resolved_file, write_atomically
+from warrener.fs.site_layout import SiteLayout
+from warrener.fs.threads import raise_if_cancelled
+from warrener.fs.tree_removal import empty_trash, generate_trash_name, move_to_trash
+
+InputMode = Literal["link", "copy", "symlink"]
+
+_MAX_LISTED_NAMES = 100
+_MAX_NAMED_FILES = 3
+_TAIL_BYTES = 64 * 1024
+_MAX_DEPTH = 100
+
+
+class WorkspacePlan(NamedTuple):
+    """What a job's directory starts with, and what is kept of it.
+
+    Attributes:
+        inputs: The inputs. One with an absolute path is not placed, but is checked when the job has ended.
+        outputs: The declared outputs. Without any, a private directory's outputs are whatever the job has written.
+        temporary: Those of the outputs that are temporary.
+        input_mode: How large inputs are placed.
+        project_dir: The directory in which the job works, unless it has a private one. No input is placed there.
+        inline_files: The files that the target writes for the job.
+        support: The entries of `support/`.
+        context: A text that `collect` returns unchanged.
+    """
+
+    inputs: Sequence[Entry] = ()
+    outputs: Sequence[str] = ()
+    temporary: Sequence[str] = ()
+    input_mode: InputMode = "link"
+    project_dir: str = ""
+    inline_files: Sequence[str] = ()
+    support: Sequence[Entry] = ()
+    context: str = ""
+
+    @classmethod
+    def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
+        """Return the plan for its form in JSON, which is a list."""
+        plan = cls(*fields)
+        return plan._replace(inputs=[Entry(*e) for e in plan.inputs], support=[Entry(*e) for e in plan.support])
+
+
+class CollectedOutputs(NamedTuple):
+    """The outputs of a job, whose contents are now in the store of its host.
+
+    Attributes:
+        entries: The entries of their manifest.
+        discarded: The first few of the other files that the job has written.
+        discarded_count: The number of all of those.
+        changed: The absolute inputs that are no longer what they were before the job.
+        context: The `context` of the plan.
+    """
+
+    entries: Sequence[Entry]
+    discarded: Sequence[str] = ()
+    discarded_count: int = 0
+    changed: Sequence[str] = ()
+    context: str = ""
+
+    @classmethod
+    def from_json(cls, fields: Sequence[Any]) -> CollectedOutputs:
+        """Return the result for its form in JSON. Raise `ValueError` or `TypeError` if that is malformed."""
+        return cls(
+            [*map(parse_entry, fields[0])],
+            [*map(str, fields[1])],
+            int(fields[2]),
+            [*map(str, fields[3])],
+            str(fields[4]),
+        )
+
+
+class FailedOutputs(NamedTuple):
+    """What a failed job has left.
+
+    Attributes:
+        directory: Where its files are kept. It is empty if there are none.
+        written: The first few of the files that it has written.
+        tails: The last lines of the requested files, by name.
+        linked: The first few of the inputs that were hard links.
+        host: The host that has `directory`, unless that is the job's.
+    """
+
+    directory: str = ""
+    written: Sequence[str] = ()
+    tails: dict[str, str] = {}  # noqa: RUF012 - it is never modified
+    linked: Sequence[str] = ()
+    host: str = ""
+
+
+class _Placed(NamedTuple):
+    """The plan, the signature of each input as the job got it, and the paths of the inputs that are hard links."""
+
+    plan: WorkspacePlan
+    signatures: dict[str, str]
+    linked: list[str]
+
+
+def open_store(site: SiteLayout, project: str) -> DirectoryStore:
+    """Return the store of a project at a site."""
+    return DirectoryStore(site.get_store_dir(project), DigestCache(site.digests_dir))
+
+
+def get_job_dir(site: SiteLayout, ref: AttemptRef, inputs: Iterable[str]) -> Path:
+    """Return the private directory of a job with these declared inputs."""
+    return site.get_attempt_work_dir(ref) / "files" / _get_nesting(inputs)
+
+
+def _get_nesting(paths: Iterable[str]) -> str:
+    return ".job/" * max((path.split("/").count("..") for path in paths), default=0)
+
+
+class Workspace:
+    """The directory of one attempt. All methods block on disk I/O, and may raise `OSError`."""
+
+    def __init__(self, site: SiteLayout, ref: AttemptRef, project: str) -> None:
+        self._site, self._ref, self._store = site, ref, open_store(site, project)
+        self.directory = site.get_attempt_work_dir(ref)
+
+    def fill(self, plan: WorkspacePlan) -> set[str]:
+        """Create the directory from nothing, unless the store lacks some contents.
+
+        Returns:
+            The keys of the missing contents. The directory is complete only after a call that returns none.
+
+        Raises:
+            DigestMismatchError: If a source file has changed since it was hashed.
+        """
+        inner = [entry for entry in plan.inputs if not plan.project_dir and not entry.path.startswith("/")]
+        stored = (entry.key for entry in (*inner, *plan.support) if entry.kind == "file" and not entry.source)
+        if missing := self._store.find_missing(stored):
+            return missing
+        self.remove()
+        with suppress(FileNotFoundError):
+            self._site.get_failed_dir(self._ref).rename(self._site.work_dir / generate_trash_name())
+        self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.directory.mkdir(mode=0o700)
+        placed = _Placed(plan, {}, [])
+        self._get_job_dir(plan).mkdir(parents=True, exist_ok=True)
+        missing = self._place(inner, "files", _get_nesting(entry.path for entry in inner), placed)
+        missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}, placed.linked))
+        for entry in plan.inputs:
+            if entry.path.startswith("/") and entry.kind == "file":
+                placed.signatures[entry.path] = _get_version(entry.path)
+        self._write("plan", placed)
+        return missing
+
+    def _place(self, entries: Sequence[Entry], root: str, nesting: str, placed: _Placed) -> set[str]:
+        """Create entries below a subdirectory, and return the keys of those whose content turned out to be missing."""
+        paths = {posixpath.normpath(nesting + entry.path): entry for entry in entries}
+        for name in paths:
+            if not is_inner_path(name) or any(p in paths and paths[p].kind != "directory" for p in iter_parents(name)):
+                raise OSError(f"the input {name[:200]!r} leads outside the job's directory")
+        base, outputs, missing = self.directory / root, PathPatterns(placed.plan.outputs), set[str]()
+        for parent in sorted({posixpath.dirname(name) for name in paths}):
+            (base / parent).mkdir(parents=True, exist_ok=True)
+        linked = set[tuple[str, int, int]]()  # Programs such as `tar` and `cp -a` would notice two links to one file.
+        for name, entry in sorted(paths.items()):
+            raise_if_cancelled()
+            path, mode = base / name, "copy" if entry.path in outputs else placed.plan.input_mode
+            if entry.kind == "directory":
+                path.mkdir(exist_ok=True)
+            elif entry.kind == "link" or mode == "symlink":
+                path.symlink_to(entry.target or entry.source or self._store.get_path(entry.key).absolute())
+            else:
+                file = (entry.digest, entry.mode, entry.mtime_ns)
+                try:
+                    if self._store.check_out(entry, path, may_link=mode == "link" and file not in linked):
+                        linked.add(file)
+                        placed.linked.append(f"{root}/{name}")
+                except FileNotFoundError as error:
+                    if entry.source:
+                        raise DigestMismatchError(f"{entry.path} was removed while it was copied") from error
+                    missing.add(entry.key)
+                    continue
+            if entry.kind == "file":
+                placed.signatures[entry.path] = get_signature(path.stat())
+        for name, entry in sorted(paths.items(), reverse=True):
+            if entry.kind == "directory":
+                (base / name).chmod(entry.mode | 0o700)
+                os.utime(base / name, ns=(entry.mtime_ns, entry.mtime_ns))
+        return missing
+
+    def collect(self) -> CollectedOutputs:
+        """Move the outputs of a successful job into the store. This can be repeated after a crash.
+
+        Raises:
+            TaskFailedError: If an output is missing or unsuitable, or if an input was modified. The cause is `LOST` if
+                the directory is gone.
+        """
+        placed = self._read_plan()
+        if placed is None:
+            raise TaskFailedError(FailureCause.LOST, "the job's directory was deleted before its outputs were stored")
+        try:
+            fields, origins = json.loads((self.directory / "outputs").read_bytes())
+            collected = CollectedOutputs.from_json(fields)
+        except (FileNotFoundError, ValueError):
+            scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
+            collected, origins = scan.run(self.directory / "results"), scan.origins
+            self._write("outputs", (collected, origins))
+        files = {entry.key: entry for entry in collected.entries if entry.kind == "file"}
+        for entry in files.values():
+            raise_if_cancelled()
+            self._store_output(entry, Path(origins[entry.path]), is_own=not placed.plan.project_dir)
+        self._store.sync(files)
+        return collected
+
+    def _store_output(self, entry: Entry, path: Path, *, is_own: bool) -> None:
+        try:
+            if is_own and path.is_relative_to(self.directory.resolve()) and path.lstat().st_nlink == 1:
+                self._store.adopt(entry.key, path)
+                return
+            with suppress(FileNotFoundError), self._store.open(entry.key):
+                return
+            with open_resolved_file(path) as file:
+                self._store.add_copy(entry, file.fileno())
+        except FileNotFoundError:
+            if self._store.find_missing([entry.key]):
+                message = f"the output {entry.path} was deleted before it was stored"
+                raise TaskFailedError(FailureCause.LOST, message) from None
+
+    def keep_failed(self, tails: Collection[str] = ()) -> FailedOutputs:
+        """Keep what a failed job has written in a private directory, and read the ends of the files in `tails`."""
+        if (placed := self._read_plan()) is None or placed.plan.project_dir:
+            return FailedOutputs()
+        job_dir, kept_dir = self._get_job_dir(placed.plan), self._site.get_failed_dir(self._ref)
+        sizes = {
+            name: stats.st_size
+            for name, stats in _walk(job_dir, "", is_lenient=True)
+            if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files
+            if get_signature(stats).split()[:3] != placed.signatures.get(name, "").split()[:3]
+        }
+        is_kept = False
+        with suppress(OSError):  # If the quota runs out on the way, the logs matter more than the large files.
+            for name in sorted(sizes, key=sizes.__getitem__) if any(sizes.values()) else ():
+                (kept_dir / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                _link_or_copy(job_dir / name, kept_dir / name)
+                is_kept = True
+        ends = {name: _read_end(job_dir / name) for name in tails if name in sizes}
+        linked = [
+            posixpath.relpath(self.directory / name, job_dir) for name in placed.linked if name.startswith("files/")
+        ]
+        return FailedOutputs(
+            str(kept_dir.absolute()) if is_kept else "",
+            sorted(sizes)[:_MAX_LISTED_NAMES],
+            ends,
+            linked[:_MAX_LISTED_NAMES],
+        )
+
+    def remove(self) -> None:
+        """Remove the directory, which may hold millions of files."""
+        if os.path.lexists(self.directory):
+            for name in placed.linked if (placed := self._read_plan()) else ():
+                if (path := self.directory.resolve() / name).resolve() == path:
+                    self._store.unlink(path)
+            move_to_trash(self._site.work_dir, self.directory.name)
+            empty_trash(self._site.work_dir, lambda: None)
+
+    def _get_job_dir(self, plan: WorkspacePlan) -> Path:
+        if plan.project_dir:
+            return Path(plan.project_dir)
+        return self.directory.resolve() / "files" / _get_nesting(entry.path for entry in plan.inputs)
+
+    def _write(self, name: str, value: object) -> None:
+        with open_directory(self.directory) as dir_fd:
+            write_atomically(dir_fd, name, json.dumps(value).encode())
+
+    def _read_plan(self) -> _Placed | None:
+        try:
+            plan, signatures, linked = json.loads((self.directory / "plan").read_bytes())
+            return _Placed(WorkspacePlan.from_json(plan), signatures, linked)
+        except (FileNotFoundError, ValueError, TypeError):
+            return None
+
+
+class _OutputScan:
+    """Compares a job's directory with what was placed there. `origins` has the real path of each output file."""
+
+    def __init__(self, placed: _Placed, job_dir: Path, store: DirectoryStore) -> None:
+        self._placed, self._plan, self._store = placed, placed.plan, store
+        self._job_dir = job_dir
+        self._inputs = {entry.path: entry for entry in placed.plan.inputs}
+        self._outputs, self._temporary = PathPatterns(placed.plan.outputs), PathPatterns(placed.plan.temporary)
+        self._entries: list[Entry] = []
+        self._discarded: list[str] = []
+        self.origins: dict[str, str] = {}
+
+    def run(self, results_dir: Path) -> CollectedOutputs:
+        if self._plan.project_dir:
+            self._scan_project()
+        else:
+            self._scan_private_dir()
+        for pattern in self._plan.outputs:
+            if not any(is_selected(entry.path, pattern) for entry in self._entries):
+                raise TaskFailedError(
+                    FailureCause.ERROR, f"the command succeeded, but its output {pattern} does not exist"
+                )
+        # A directory that is an output replaces an earlier one as a whole.
+        directories = {entry.path for entry in self._entries if entry.kind == "directory" and self._plan.outputs}
+        self._entries += [Entry(name, "removed") for name in directories if posixpath.dirname(name) not in directories]
+        for name, stats in _walk(results_dir, "") if results_dir.is_dir() else ():
+            self._add(name, results_dir.resolve() / name, stats)
+        changed = [
+            name
+            for name, version in self._placed.signatures.items()
+            if name[0] == "/" and _get_version(name) != version
+        ]
+        return CollectedOutputs(
+            [*Manifest(self._entries).validate()],
+            sorted(self._discarded)[:_MAX_LISTED_NAMES],
+            len(self._discarded),
+            changed[:_MAX_LISTED_NAMES],
+            self._plan.context,
+        )
+
+    def _scan_project(self) -> None:
+        for name, path, stats in iter_project_files(self._job_dir, self._plan.outputs):
+            self._add(name, path, stats)
+        self._entries = [entry._replace(is_in_project=True) for entry in self._entries]
+
+    def _scan_private_dir(self) -> None:
+        found = dict(_walk(self._job_dir, "", is_lenient=bool(self._plan.outputs), outputs=self._outputs))
+        for name, stats in found.items():
+            if name in self._outputs:
+                self._add(name, self._job_dir / name, stats)
+            elif name in self._inputs and not self._is_modified(self._inputs[name], stats):
+                continue
+            elif name in self._inputs and (self._plan.outputs or self._inputs[name].task < 0):
+                raise _build_modified_error(self._inputs[name])
+            elif name in self._plan.inline_files:
+                continue
+            elif not self._plan.outputs:
+                self._add(name, self._job_dir / name, stats)
+            elif not stat.S_ISDIR(stats.st_mode):
+                self._discarded.append(name)
+        for name, entry in self._inputs.items():
+            if name.startswith("../") and entry.kind == "file":
+                with suppress(FileNotFoundError):
+                    if self._is_modified(entry, (self._job_dir / name).lstat()):
+                        raise _build_modified_error(entry)
+            elif not self._plan.outputs and name not in found and entry.task >= 0:
+                self._entries.append(Entry(name, "removed"))
+        if not self._plan.outputs:  # A directory that only leads to inputs was not created by the job.
+            parents = {parent for name in (*self._inputs, *self._plan.inline_files) for parent in iter_parents(name)}
+            self._entries = [e for e in self._entries if e.kind != "directory" or e.path not in parents]
+
+    def _is_modified(self, entry: Entry, stats: os.stat_result) -> bool:
+        path = self._job_dir / entry.path
+        if entry.kind != "file":
+            is_same = stat.S_ISDIR(stats.st_mode) if entry.kind == "directory" else stat.S_ISLNK(stats.st_mode)
+            return not is_same or (entry.kind == "link" and str(path.readlink()) != str(Path(entry.target)))
+        if stat.S_ISLNK(stats.st_mode) and self._plan.input_mode == "symlink":
+            path = path.resolve()
+            if path != Path(entry.source or self._store.get_path(entry.key)).resolve() or not path.exists():
+                return True
+            stats = path.lstat()
+        if get_signature(stats) == self._placed.signatures.get(entry.path):
+            return False
+        if not stat.S_ISREG(stats.st_mode) or stats.st_size != entry.size_bytes or self._hash(path) != entry.digest:
+            return True
+        # Without declared outputs, a new mode or time is passed on to later tasks like any other change.
+        is_touched = (stats.st_mode & 0o777, stats.st_mtime_ns) != (entry.mode, entry.mtime_ns)
+        return is_touched and not self._plan.outputs and entry.task >= 0 and self._plan.input_mode != "symlink"
+
+    def _hash(self, path: Path) -> str:
+        if not self._plan.project_dir and not os.access(path, os.R_OK):
+            path.chmod(path.stat().st_mode | 0o400)
+        with open_resolved_file(path) as file:
+            return self._store.digests.get_digest(file.fileno(), is_final=not self._plan.project_dir)
+
+    def _add(self, name: str, path: Path, stats: os.stat_result) -> None:
+        entry = Entry(name, "directory", stats.st_mode & 0o777, stats.st_mtime_ns)
+        if stat.S_ISDIR(stats.st_mode):
+            self._entries.append(entry)
+        elif stat.S_ISREG(stats.st_mode):
+            tag = hashlib.sha256(os.fsencode(name)).hexdigest()[:16] if name in self._temporary else ""
+            digest, mode = self._hash(path), entry.mode | 0o400
+            self._entries.append(
+                entry._replace(kind="file", mode=mode, size_bytes=stats.st_size, digest=digest, tag=tag)
+            )
+            self.origins[name] = str(path)
+        elif stat.S_ISLNK(stats.st_mode):
+            self._add_link(Entry(name, "link", target=str(path.readlink())), path)
+        else:
+            self._reject(name, "is a pipe, a socket or a device; make the job remove it")
+
+    def _add_link(self, link: Entry, path: Path) -> None:
+        """Keep a link between outputs. Any other link must point to the job's own files, and is replaced with them."""
+        if is_inner_link(link) and (not self._plan.outputs or link.resolved_target in self._outputs):
+            self._entries.append(link)
+            return
+        target = Path(os.path.realpath(path))
+        if (
+            not self._is_own(target)
+            or not target.exists()
+            or link.path.count("/") > _MAX_DEPTH
+            or target in path.parents
+        ):
+            problem = (
+                f"is a link to {link.target}, which is not among the job's files; copy the file, or add it to inputs"
+            )
+            self._reject(link.path, problem)
+            return
+        self._add(link.path, target, target.lstat())
+        for name, stats in _walk(target, "") if target.is_dir() else ():
+            self._add(f"{link.path}/{name}", target / name, stats)
+
+    def _is_own(self, real_path: Path) -> bool:
+        """Return whether a path is in the job's directory or is one of its inputs. A job may be unable to read others."""
+        depth = 0 if self._plan.project_dir else _get_nesting(self._inputs).count("/")
+        if real_path.is_relative_to((self._job_dir, *self._job_dir.parents)[depth]):
+            return True
+        stored = (
+            self._store.get_path(e.key).resolve() for e in self._inputs.values() if e.kind == "file" and not e.source
+        )
+        return (
+            any(str(real_path) == (entry.source or entry.path) for entry in self._inputs.values())
+            or real_path in stored
+        )
+
+    def _reject(self, name: str, problem: str) -> None:
+        if self._plan.outputs:
+            raise TaskFailedError(FailureCause.ERROR, f"the output {name} {problem}")
+        self._discarded.append(name)
+
+
+def iter_project_files(directory: Path, patterns: Iterable[str]) -> Iterator[tuple[str, Path, os.stat_result]]:
+    """Yield the name, path and status of what patterns select in a directory. No symbolic link may lead out of it."""
+    for pattern in patterns:
+        for match in sorted(directory.glob(pattern.replace("[", "[[]").replace("?", "[?]").replace("**", "*"))):
+            name = str(match.relative_to(directory))
+            if is_selected(name, pattern):
+                path = match.parent.resolve() / match.name
+                yield name, path, path.lstat()
+                if stat.S_ISDIR(path.lstat().st_mode):
+                    yield from ((f"{name}/{child}", path / child, stats) for child, stats in _walk(path, ""))
+
+
+def _walk(
+    root: Path, start: str, *, is_lenient: bool = False, outputs: PathPatterns | None = None
+) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the relative path and status of everything in a directory, without following symbolic links.
+
+    With `is_lenient`, a directory that cannot be read is left out, unless it has `outputs`.
+    """
+    pending = [start]
+    while pending:
+        raise_if_cancelled()
+        current = pending.pop()
+        try:
+            if current.count("/") >= _MAX_DEPTH or (not current and root.is_symlink()):
+                raise OSError(
+                    f"{current[:200] or root.name} is a link, or is nested more than {_MAX_DEPTH} levels deep"
+                )
+            with os.scandir(root / current) as children:
+                found = [(posixpath.join(current, child.name), child.stat(follow_symlinks=False)) for child in children]
+        except OSError:
+            if not is_lenient or (outputs is not None and outputs.overlaps(current)):
+                raise
+            continue
+        pending += (name for name, stats in found if stat.S_ISDIR(stats.st_mode))
+        yield from found
+
+
+def _build_modified_error(entry: Entry) -> TaskFailedError:
+    advice = "to keep the new version as a result, list it in outputs as well"
+    if entry.task < 0:
+        advice = f"to change the file in the workflow's directory, set `workdir: project`; {advice}"
+    return TaskFailedError(FailureCause.REJECTED, f"the input {entry.path} was modified while the job ran; {advice}")
+
+
+def _get_version(path: str) -> str:
+    """Return text that changes when a file is modified or replaced, but not when it gets a new link or mode."""
+    try:
+        return get_signature(Path(path).stat()).rpartition(" ")[0]
+    except OSError:
+        return "missing"
+
+
+def _link_or_copy(source: Path, target: Path) -> None:
+    with suppress(FileExistsError):
+        try:
+            os.link(source, target, follow_symlinks=False)
+        except OSError:  # Some cluster file systems have no hard links between directories.
+            with open_regular_file(source) as original, target.open("xb") as copy:
+                shutil.copyfileobj(original, copy)
+
+
+def _read_end(path: Path) -> str:
+    with suppress(OSError), open_regular_file(path) as file:
+        start = file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
+        text = file.read(_TAIL_BYTES).decode("utf-8", "replace")
+        return text.partition("\n")[2] if start else text
+    return ""
+
+
+def format_names(names: Sequence[str], count: int = 0) -> str:
+    """Format the first few of some paths, as in `a, b, c and 2 more`. `count` is their number if `names` has fewer."""
+    listed = [os.fsencode(name).decode("utf-8", "replace") for name in names[:_MAX_NAMED_FILES]]
+    more = max(count, len(names)) - len(listed)
+    return ", ".join(listed) + (f" and {more:,} more" if more else "")

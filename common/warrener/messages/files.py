@@ -1,0 +1,112 @@
+"""How messages and task rows refer to files, and the work on files that schedulers give to workers in batches."""
+
+from __future__ import annotations
+
+import json
+from typing import Annotated, Final, NamedTuple
+
+from pydantic import Field, StringConstraints
+
+from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString
+from warrener.core.json_utils import Json
+from warrener.messages.base import DigestText, MessageModel
+
+MAX_KEY_FILES, MAX_KEY_FILE_NAME_CHARS = 100, 200
+"""The maximum number of inputs that the reason for a cache miss can name, and the maximum length of their names."""
+MAX_LAYERS = 4_000
+"""The maximum number of manifests in one dispatch. More are first combined by a `MergeRequest`."""
+MAX_MISSING_TASKS = 5_000
+
+FILES_FIELD: Final = "files_request"
+"""The field in the body of a dispatch that holds a `FilesRequest`, instead of a job or files to stage."""
+
+_ShortDigest = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")]
+_OptionalDigest = Annotated[str, StringConstraints(pattern=r"^(?:[0-9a-f]{64})?$")]
+
+
+class Layer(NamedTuple):
+    """The outputs of an upstream task, or of several. `is_direct` says whether an edge leads from there to the reader."""
+
+    task: int
+    manifest: DigestText
+    is_direct: bool = False
+
+
+class TaskFiles(NamedTuple):
+    """What a successful attempt has written and read.
+
+    Attributes:
+        outputs: The digest of the manifest of its outputs. It is empty if there are none.
+        output_digest: The `content_digest` of that manifest.
+        inputs: The digest of the manifest of its inputs. It is empty if there are none.
+        input_digest: The `InputDigests.digest` of what the job got.
+    """
+
+    outputs: _OptionalDigest = ""
+    output_digest: _ShortDigest = ""
+    inputs: _OptionalDigest = ""
+    input_digest: _ShortDigest = ""
+
+    @property
+    def text(self) -> str:
+        """The form in which the database keeps this."""
+        return json.dumps(self, separators=(",", ":"))
+
+
+def parse_task_files(text: str | None) -> TaskFiles:
+    """Parse the `files` column of a task or a cache entry. A corrupt value refers to a manifest that no store has."""
+    try:
+        files = TaskFiles(*json.loads(text)) if text else TaskFiles()
+        if all(isinstance(value, str) for value in files) and len(files.outputs) in (0, len(UNKNOWN_MANIFEST)):
+            return files
+    except (ValueError, TypeError):
+        pass
+    return TaskFiles(UNKNOWN_MANIFEST)
+
+
+UNKNOWN_MANIFEST: Final = "0" * 64
+"""Stands for a manifest that has to be created again. A worker reports it as missing."""
+
+
+class InputQuery(MessageModel):
+    """A request for the digests of what a job would read."""
+
+    n: int
+    job: dict[str, Json]
+    """The rendered spec of the job."""
+    layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
+    is_fast: bool = False
+    """Whether the size and modification time of an absolute input stand for its content."""
+
+
+class InputDigests(MessageModel):
+    """The answer to an `InputQuery`, or the reason why there is none."""
+
+    n: int
+    digest: _ShortDigest = ""
+    """Covers all files, programs and inherited variables that the job uses."""
+    parts: dict[Annotated[str, Field(max_length=MAX_KEY_FILE_NAME_CHARS), SanitizeForStorage], ShortString] = Field(
+        default={}, max_length=MAX_KEY_FILES
+    )
+    """A digest for each of those, by name. Too many files are combined by directory."""
+    project_outputs: _ShortDigest | None = None
+    """For a job that writes its outputs in the workflow's directory, the `content_digest` of what is there now."""
+    missing: list[int] = Field(default=[], max_length=MAX_MISSING_TASKS)
+    """The upstream tasks whose manifests are missing."""
+    problem: MessageText = ""
+
+
+class MergeRequest(MessageModel):
+    """A request to combine manifests into one. The output is its digest, or the tasks whose manifests are missing."""
+
+    layers: list[Layer] = Field(max_length=MAX_LAYERS)
+
+
+class FilesRequest(MessageModel):
+    """Work on files for other tasks of a run. At most one field is set."""
+
+    queries: list[InputQuery] = []
+    """The task's output is a list with the `InputDigests` of as many of them as fit into one report."""
+    merge: MergeRequest | None = None
+    delete_temporary: DigestText | None = None
+    """The manifest whose temporary outputs are deleted."""

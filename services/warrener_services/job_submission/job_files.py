@@ -1,0 +1,399 @@
+"""Gives jobs their inputs and stores their outputs, with the same steps on every target.
+
+1. `InputResolver` selects the inputs from the manifests of the upstream tasks and from the workflow's directory.
+2. The job's host fills a directory from its store. Contents that it lacks are sent there first.
+3. After the job, the host moves the outputs into its store, and their manifest goes to the run's home store.
+
+The first step alone answers the scheduler's queries for the result cache.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+from pydantic import ValidationError
+
+from warrener.core.backoff import Backoff
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.core.trace_ids import TRACEPARENT_VARIABLE
+from warrener.files.base import JobHost, MissingContentError, WaitReporter
+from warrener.files.delivery import open_delivery
+from warrener.files.directory_store import DigestMismatchError
+from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatterns, overlay
+from warrener.files.run_files import RunFiles, SiteFiles
+from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
+from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import (
+    MAX_KEY_FILE_NAME_CHARS,
+    MAX_KEY_FILES,
+    MAX_MISSING_TASKS,
+    InputDigests,
+    InputQuery,
+    TaskFiles,
+)
+from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
+from warrener.targets.host_checks import INHERITED_ENV_VARS
+from warrener.transfers.local_access import LocalAccess
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
+from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.code_fetcher import CodePackageFetcher
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
+
+_MAX_FILL_ROUNDS = 4
+"""How often a directory is filled, in case contents vanish or sources change before the job has its copies."""
+_MAX_DISK_FULL_BACKOFF_S = 60.0
+_MAX_BATCH_S = 2.0
+"""After this time, the answers to a batch of queries are reported, so that their jobs need not wait for the others."""
+_MAX_NAMES_BYTES = 8_000
+_MAX_PROBLEM_LENGTH = 500
+_VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
+_HARD_LINK_PATTERN = re.compile(r"other links?|hard ?link", re.IGNORECASE)
+
+
+class _Resolved(NamedTuple):
+    """The inputs of a job, with the absolute ones among the `entries`, and the digests for its cache key."""
+
+    inputs: JobInputs
+    digests: InputDigests
+    project_dir: Path | None
+
+
+class _Batch:
+    """What the jobs of one attempt share, so that a script or a program is examined only once."""
+
+    def __init__(self, dispatch: Dispatch, files: RunFiles, reader: SourceReader, env: Mapping[str, str]) -> None:
+        self.dispatch, self.files, self.reader, self.env = dispatch, files, reader, env
+        self._programs: dict[tuple[str, str], str] = {}
+
+    def hash_program(self, name: str, path: str) -> str:
+        """Return the digest of the program that a shell would find on a search path, or nothing if there is none."""
+        if (name, path) not in self._programs:
+            self._programs[name, path] = ""
+            with suppress(OSError, ValueError):
+                if (found := shutil.which(name, path=path)) and found.startswith("/"):
+                    with Path(found).open("rb") as file:
+                        self._programs[name, path] = self.files.local.digests.get_digest(file.fileno())
+        return self._programs[name, path]
+
+
+class JobFiles:
+    """The files of one worker's jobs. The methods raise `TaskFailedError` for any problem with a job's files.
+
+    Args:
+        host: Where the jobs work.
+        stores: The stores that the worker can reach.
+        access: The files outside the site that jobs may use.
+        code_fetcher: Installs code packages.
+        url_inputs: Downloads the inputs that are URLs.
+        default_image: The image of jobs without an environment, if the target runs every job in a container.
+    """
+
+    def __init__(
+        self, host: JobHost, stores: SiteFiles, access: LocalAccess, code_fetcher: CodePackageFetcher,
+        url_inputs: UrlInputFetcher, default_image: str = "",
+    ) -> None:  # fmt: skip
+        self.host, self.stores, self.access, self.code_fetcher = host, stores, access, code_fetcher
+        self._url_inputs, self._default_image = url_inputs, default_image
+
+    def open(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> RunFiles:
+        """Return the files of an attempt's run."""
+        return self.stores.open(
+            dispatch.project, report_wait, run_site=dispatch.run_site.name if dispatch.run_site else ""
+        )
+
+    def get_project_dir(self, spec: JobSpec) -> Path | None:
+        """Return the workflow's directory if a job works there, or None if it has a private directory. This blocks."""
+        if not spec.prefers_project_dir:
+            return None
+        try:
+            if not self.host.is_local:
+                raise TaskFailedError(FailureCause.REJECTED, f"its target {self.host.name} has its own file system")
+            return self.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+        except TaskFailedError as error:
+            if spec.workdir is None:
+                return None
+            advice = "declare its files, and set `workdir: private`"
+            raise TaskFailedError(error.cause, f"the task has `workdir: project`, but {error}; or {advice}") from None
+
+    def get_job_dir(self, dispatch: Dispatch, spec: JobSpec) -> Path:
+        """Return a job's working directory on its host. This blocks."""
+        return self.get_project_dir(spec) or get_job_dir(self.host.site, dispatch.ref, spec.inputs)
+
+    async def answer(
+        self, dispatch: Dispatch, queries: Sequence[InputQuery], env: Mapping[str, str], report_wait: WaitReporter
+    ) -> list[Json]:
+        """Return the `InputDigests` for the first few queries. `env` has the variables that the jobs would inherit."""
+        batch, answers, size_bytes = self._start_batch(dispatch, env, report_wait), list[Json](), 2
+        until_s = time.monotonic() + _MAX_BATCH_S
+        with translate_os_errors("cannot read the lists of upstream outputs"):
+            await batch.files.load_manifests({layer.manifest for query in queries for layer in query.layers})
+        for query in queries:
+            try:
+                with translate_os_errors("cannot read the job's inputs"):
+                    found = (await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)).digests
+            except MissingContentError as error:
+                found = InputDigests(n=query.n, missing=error.tasks[:MAX_MISSING_TASKS])
+            except (TaskFailedError, ValidationError) as error:
+                found = InputDigests(n=query.n, problem=str(error)[:_MAX_PROBLEM_LENGTH])
+            size_bytes += len(found.model_dump_json(exclude_defaults=True).encode()) + 1
+            if size_bytes > MAX_OUTPUT_BYTES:
+                break
+            answers.append(found.model_dump(exclude_defaults=True))
+            if time.monotonic() > until_s:
+                break
+        return answers
+
+    def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
+        files = self.open(dispatch, report_wait)
+        return _Batch(dispatch, files, SourceReader(self.access, files.local.digests), env)
+
+    async def _resolve(self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter) -> _Resolved:
+        upstream, code_dir = (
+            await batch.files.load(query.layers),
+            await self._install_code(batch.dispatch, spec, report_wait),
+        )
+
+        def resolve() -> tuple[JobInputs, Path | None, dict[str, str], str | None]:
+            project_dir, direct = self.get_project_dir(spec), {layer.task for layer in query.layers if layer.is_direct}
+            resolver = InputResolver(spec, upstream, batch.reader, code_dir)
+            inputs = resolver.resolve(is_private=project_dir is None, direct=direct, is_fast=query.is_fast)
+            outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
+            return inputs, project_dir, self._list_other_parts(batch, spec, inputs), outputs
+
+        inputs, project_dir, parts, outputs = await run_in_thread(resolve)
+        if not self.host.is_local and (local := [entry.path for entry in inputs.entries if entry.path[0] == "/"]):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the job uses {local[0]}, but its target {self.host.name} gets the files of the workflow's directory "
+                "only by their relative paths; use such a path, or give the task `target: local`",
+            )
+        if inputs.absolute.declared or inputs.absolute.named:
+            found = await self.host.inspect(batch.dispatch.project, inputs.absolute)
+            inputs = inputs._replace(entries=[*inputs.entries, *found])
+        parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in inputs.entries}
+        parts |= await self._url_inputs.list_versions(spec, report_wait)
+        digests = InputDigests(
+            n=query.n, digest=_hash(sorted(parts.items())), parts=_group(parts), project_outputs=outputs
+        )
+        return _Resolved(inputs, digests, project_dir)
+
+    def _list_other_parts(self, batch: _Batch, spec: JobSpec, inputs: JobInputs) -> dict[str, str]:
+        """Return the inherited variables that a job's commands expand, and the software that no task has built."""
+        texts = (word for command in (spec, spec.before, spec.after) if command for word in command.argv)
+        used = {name for text in texts for name in _VARIABLE_PATTERN.findall(text)} & batch.env.keys()
+        used.difference_update(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
+        parts = {f"${name}": batch.env[name] for name in used}
+        if spec.environment is None and self._default_image:
+            parts["the target's image"] = self._default_image
+        elif not spec.is_in_container and spec.function is None:
+            path = spec.env.get("PATH") or batch.env.get("PATH") or os.environ.get("PATH", "")
+            names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
+            parts |= {f"the program {name}": digest for name in names if (digest := batch.hash_program(name, path))}
+        return parts
+
+    async def _install_code(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> Path | None:
+        if spec.code is None or spec.function is not None:
+            return None
+        directory = self.stores.site.get_code_dir(dispatch.project, spec.code)
+        await self.code_fetcher.install(spec.code, dispatch.code_address, report_wait, directory)
+        return directory.resolve()
+
+    async def stage(
+        self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter,
+        support: Sequence[Entry] = (),
+    ) -> list[ContainerMount]:  # fmt: skip
+        """Give a job its inputs and `support`, and return the mounts that it needs if it runs in a container.
+
+        Raises:
+            MissingContentError: If outputs of upstream tasks are in no store.
+        """
+        dispatch = assignment.dispatch
+        query = InputQuery.model_construct(n=dispatch.n, job={}, layers=dispatch.layers, is_fast=dispatch.is_fast)
+        backoff, rounds = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S), 0
+        with translate_os_errors("cannot stage the job's inputs"):
+            while True:
+                batch = self._start_batch(dispatch, env, report_wait)
+                try:
+                    resolved = await self._resolve(batch, spec, query, report_wait)
+                    return await self._fill(assignment, spec, resolved, batch.files, support, report_wait)
+                except DigestMismatchError:
+                    if (rounds := rounds + 1) == _MAX_FILL_ROUNDS:
+                        raise
+                except DiskFullError as error:
+                    report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
+                    await backoff.wait()
+
+    async def _fill(  # noqa: PLR0917 - the job and its files
+        self, assignment: AssignedAttempt, spec: JobSpec, resolved: _Resolved, files: RunFiles,
+        support: Sequence[Entry], report_wait: WaitReporter,
+    ) -> list[ContainerMount]:  # fmt: skip
+        dispatch, warnings = assignment.dispatch, list[str]()
+        entries = [*resolved.inputs.entries, *await self._url_inputs.download(spec, files.local, report_wait)]
+        if ignored := resolved.inputs.ignored:
+            warnings.append(
+                f"ignored {format_names(ignored)} in the workflow's directory, where only tasks should write"
+            )
+        if resolved.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
+            await files.fetch(produced)
+            warnings += await run_in_thread(_deliver, resolved.project_dir, files, produced)
+        if not self.host.is_local:  # A virtual environment of this host is of no use there.
+            entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
+        manifest = await files.save(Manifest(entries), is_durable=False) if entries else ""
+        plan = WorkspacePlan(
+            inputs=entries,
+            outputs=spec.outputs,
+            temporary=spec.temporary,
+            input_mode=spec.input_mode,
+            project_dir=str(resolved.project_dir or ""),
+            inline_files=[*spec.files],
+            support=support,
+            context=json.dumps([manifest, resolved.digests.digest, warnings]),
+        )
+        for _ in range(_MAX_FILL_ROUNDS):
+            if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
+                return self._list_mounts(dispatch, spec, entries)
+            missing = [entry for entry in (*entries, *support) if entry.key in keys and entry.path[0] != "/"]
+            await files.send(missing, self.host.get_store(dispatch.project))
+        raise OSError(f"{missing[0].path} keeps disappearing from the store on {self.host.name}")
+
+    def _list_mounts(self, dispatch: Dispatch, spec: JobSpec, entries: Sequence[Entry]) -> list[ContainerMount]:
+        """Return the mounts for the inputs that are outside a job's directory.
+
+        An undeclared path outside the workflow's directory, such as `/etc/os-release`, means the image's file.
+        """
+        if not spec.is_in_container:
+            return []
+        declared, mounts = PathPatterns(spec.inputs), dict[str, ContainerMount]()
+        for entry in entries:
+            if entry.path.startswith("../"):
+                root = str(get_job_dir(self.host.site, dispatch.ref, ()))
+                mounts[root] = ContainerMount(root, root, is_writable=True)
+            elif entry.path[0] == "/" and (entry.path in declared or entry.path.startswith(f"{spec.directory}/")):
+                parent = mounts.get(entry.path.rpartition("/")[0])
+                if parent is None or (entry.source and entry.source.rpartition("/")[0] != parent.source):
+                    mounts[entry.path] = ContainerMount(entry.path, entry.source)
+            elif entry.path[0] != "/" and entry.kind == "file" and spec.input_mode == "symlink":
+                path = (
+                    entry.source
+                    if self.host.is_local and entry.source
+                    else str(self.host.site.get_store_dir(dispatch.project))
+                )
+                mounts[path] = ContainerMount(path, path)
+        return [*mounts.values()]
+
+    async def collect(self, assignment: AssignedAttempt, spec: JobSpec, report_wait: WaitReporter) -> list[str]:
+        """Store the outputs of a successful job, set `assignment.files`, and return warnings for the user."""
+        dispatch = assignment.dispatch
+        files = self.open(dispatch, report_wait)
+        with translate_os_errors("cannot store the job's outputs"):
+            collected = await self.host.collect(dispatch.ref, dispatch.project)
+            if changed := [path for path in collected.changed if path in PathPatterns(spec.inputs)]:
+                message = (
+                    f"the input {format_names(changed)} changed while the job ran; check it and run the task again"
+                )
+                raise TaskFailedError(FailureCause.REJECTED, message)
+            entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
+            entries = await files.share(entries, self.host.get_store(dispatch.project))
+            outputs = await files.add_iteration(Manifest(entries), dispatch)
+            digest = await files.save(outputs) if outputs else ""
+            inputs, input_digest, warnings = json.loads(collected.context)
+        assignment.files = TaskFiles(digest, outputs.content_digest if outputs else "", inputs, input_digest)
+        assignment.is_uncacheable |= bool(collected.changed)
+        if collected.discarded:
+            names = format_names(collected.discarded, collected.discarded_count)
+            advice = "to keep a file, add it to outputs" if spec.outputs else "only files and links to them are kept"
+            assignment.log("stderr", f"note: discarded {names}; {advice}\n")
+        return [*map(str, warnings)]
+
+    async def keep_failed(self, assignment: AssignedAttempt, tails: Collection[str]) -> FailedOutputs:
+        """Keep what a failed job has written, and tell `assignment` where. This raises no error."""
+        failed = FailedOutputs()
+        with suppress(OSError, TaskFailedError):
+            failed = await self.host.keep_failed(assignment.ref, assignment.dispatch.project, tails)
+        if failed.directory:
+            assignment.partial_output_dir = Path(failed.directory)
+            assignment.partial_output_host = failed.host or self.host.name
+        return failed
+
+    async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str, failed: FailedOutputs) -> str:
+        """Return a hint if a job's error output points to a problem with its files, or else nothing."""
+        if not self.host.is_local and (full := DISK_FULL_PATTERN.search(error_text)):
+            return f"the job reported '{full[0]}'; its files are in {self.host.site.root}: {DISK_FULL_ADVICE}"
+        if failed.linked and _HARD_LINK_PATTERN.search(error_text):
+            return f"the large input {failed.linked[0]} is a hard link; to give the job a copy, set `input_mode: copy`"
+        upstream = FileView()
+        with suppress(OSError, TaskFailedError):
+            upstream = await self.open(dispatch).load(dispatch.layers)
+
+        def explain() -> str:
+            code_dir = self.stores.site.get_code_dir(dispatch.project, spec.code).resolve() if spec.code else None
+            resolver = InputResolver(spec, upstream, SourceReader(self.access, None), code_dir)
+            return "" if self.get_project_dir(spec) else resolver.explain_failure(error_text)
+
+        with suppress(TaskFailedError):
+            return await run_in_thread(explain) if error_text else ""
+        return ""
+
+
+def _deliver(directory: Path, files: RunFiles, entries: Sequence[Entry]) -> list[str]:
+    """Copy outputs of upstream tasks into the workflow's directory, and return a warning for each file in the way."""
+    with open_delivery(directory, files.local) as delivery:
+        delivery.place(entries)
+    return [
+        f"moved your {name} to {path}, because a task has written that path" for name, path in delivery.backups.items()
+    ]
+
+
+def _hash_project_outputs(directory: Path, spec: JobSpec, batch: _Batch) -> str:
+    """Return the `content_digest` that a job would report if it left its outputs in a directory as they are now."""
+    entries = []
+    for name, path, stats in iter_project_files(directory, spec.outputs):
+        if path.is_symlink():
+            entries.append(Entry(name, "link", target=str(path.readlink())))
+        else:
+            entry = Entry(
+                name, "directory" if path.is_dir() else "file", stats.st_mode & 0o777 | 0o400, source=str(path)
+            )
+            entries.append(batch.reader.add_digest(entry))
+    return overlay([entries]).content_digest
+
+
+def _group(parts: Mapping[str, str]) -> dict[str, str]:
+    """Return a digest for each part if there are few enough, else for each directory, else for all together."""
+    by_directory: dict[str, list[tuple[str, str]]] = defaultdict(list)
+    for name, value in sorted(parts.items()):
+        by_directory[f"a file in {PurePosixPath(name).parent}/" if "/" in name else name].append((name, value))
+    combined = {(found[0][0] if len(found) == 1 else label): found for label, found in by_directory.items()}
+    singles = {name: [(name, value)] for name, value in parts.items()} if len(parts) <= MAX_KEY_FILES else combined
+    for candidate in (singles, combined):
+        is_short = all(len(name) <= MAX_KEY_FILE_NAME_CHARS and name.isprintable() for name in candidate)
+        if is_short and len(candidate) <= MAX_KEY_FILES and len(json.dumps([*candidate])) <= _MAX_NAMES_BYTES:
+            return {name: _hash(found)[:8] for name, found in candidate.items()}
+    return {"an input file": _hash(sorted(parts.items()))[:8]}
+
+
+def _hash(value: Json) -> str:
+    return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:32]
+
+
+@contextmanager
+def translate_os_errors(operation: str) -> Iterator[None]:
+    """Turn an `OSError` into a `TaskFailedError` whose message starts with `operation`."""
+    try:
+        yield
+    except OSError as error:
+        raise TaskFailedError(FailureCause.ERROR, f"{operation}: {error}") from error

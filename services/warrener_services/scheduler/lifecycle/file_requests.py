@@ -1,0 +1,388 @@
+"""Makes tasks wait for the work on files that must precede them, which *helper* tasks do on workers.
+
+- `T[inputs][]` computes the digests of the inputs of a batch of cached jobs, from which the scheduler gets their keys.
+- `T[merge][]` combines manifests (see `upstream_files.py`).
+- `P[recreate]` runs the job of a *producer* again, because a worker has reported that its outputs are in no store. This
+  one rule covers temporary outputs, cleanups, purged scratch directories and damaged files.
+
+A producer stays succeeded while it is recreated, so no dependency has to be counted again. Contents are found by their
+digests, so a reader never gets a file that came out differently: it reports the file as missing once more. The producer
+and everything downstream of it are then rerun with an ordinary `rerun` command.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+
+from pydantic import TypeAdapter, ValidationError
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import COUNTS_AS_FAILED, RunState
+from warrener.core.task_kinds import INPUTS_SUFFIX, MERGE_SUFFIX, RECREATE_SUFFIX, TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
+from warrener.db.rows.events import EventProcessorInboxType
+from warrener.db.rows.tasks import TaskRow
+from warrener.events.topics import format_task_key
+from warrener.files.manifest import KEY_PATTERN, NO_TASK
+from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, InputDigests, parse_task_files
+from warrener.messages.reports import AttemptReport
+from warrener.scheduling.alerts import to_single_line
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
+from warrener.scheduling.wait_state import CHECKING_CACHE, MergedManifest, MissingFiles
+from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
+from warrener_services.scheduler.lifecycle.environments import check_environment, load_environment_task
+from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
+from warrener_services.scheduler.lifecycle.helper_tasks import (
+    add_file_helper,
+    add_helper,
+    can_add_helpers,
+    is_helper,
+    load_task,
+    load_tasks,
+)
+from warrener_services.scheduler.lifecycle.upstream_files import PendingMerge, list_layers
+from warrener_services.scheduler.tick.tick import Tick
+
+IRREPRODUCIBLE_FIELD = "irreproducible"
+"""The field of a `rerun` command that selects the producers whose outputs came out differently."""
+
+_MAX_BATCH_QUERIES, _MAX_BATCH_BYTES = 200, 256 * 1024
+_MAX_RECREATIONS = 5
+"""How often a task's outputs are created again before its readers fail, in case something keeps deleting them."""
+_MAX_MISSING_ROUNDS = 100
+_MAX_REASON_LENGTH = 500
+_RECHECK_DELAY = timedelta(seconds=1)
+_RECREATE_POLICY = {
+    "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
+    "is_finally": False, "sets_result": False, "abort_on": None,
+    "approve": None, "delay_s": None, "start_timeout_s": None,
+}  # fmt: skip
+"""What distinguishes the policy of a recreating helper from that of its producer."""
+_ANSWERS: TypeAdapter[list[InputDigests]] = TypeAdapter(list[InputDigests], config={"defer_build": True})
+
+
+def set_files(tick: Tick, row: TaskRow, files: str | None) -> None:
+    """Commit the outputs of a task, which are given as the `text` of its `TaskFiles`."""
+    tick.tasks.mark_dirty(row)
+    row.files = files
+    if parse_task_files(files).outputs and (run := tick.runs.get_for_update(row.run)) is not None and not run.has_files:
+        run.has_files = True
+        tick.runs.mark_dirty(run)
+
+
+def update_cache_entry(tick: Tick, row: TaskRow) -> None:
+    """Tell the event processor that a succeeded task uses its cache entry, and which files that now has."""
+    state = row.wait_state
+    if ticket := state.cache_hit.ticket if state.cache_hit else state.leader_ticket:
+        body = dump_json({"ticket": ticket, "files": row.files})
+        tick.add_inbox_item(EventProcessorInboxType.RESULT_USED, format_task_key(row.ref), body)
+
+
+def check_upstream_files(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task can get the files of its upstream tasks. If not, make it wait for them, or fail it."""
+    if row.kind not in (TaskKind.JOB, TaskKind.STAGE):
+        return True
+    try:
+        if row.wait_state.missing is not None and not _provide_missing(tick, row, row.wait_state.missing):
+            return False
+        if not (merges := list_layers(tick, row)[1]):
+            return True
+        if can_add_helpers(tick, row.run):
+            helpers = [_start_merge(tick, row, merge) for merge in merges]
+            _wait_for(tick, row, helpers[-1], f"the list of the outputs of {merges[-1].owner.name}")
+        else:
+            _postpone(tick, row, None)
+    except TaskFailedError as error:
+        tick.transition(row, TaskTransition.FAIL, cause=error.cause, message=str(error))
+    return False
+
+
+def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
+    """Make a recreating helper wait while its environment is rebuilt, and return whether a task may proceed."""
+    if not row.tries or not is_helper(row) or (builder := load_environment_task(tick, row)) is None:
+        return True
+    if not check_environment(tick, row):
+        return False
+    spec = row.parse_spec() | {"environment": json.loads(builder.output or "null")}  # Its path may have changed.
+    tick.tasks.replace_spec(row, dump_json(spec), templated=False)
+    return True
+
+
+def _wait_for(tick: Tick, row: TaskRow, helper: TaskRow, message: str) -> None:
+    """Defer a task until a helper has finished. One is enough, because the task then checks everything again."""
+    tick.update_wait_state(helper, waiters=(*helper.wait_state.waiters, row.n))
+    tick.update_wait_state(row, awaited_helper=helper.n)
+    tick.transition(row, TaskTransition.DEFER, wait_type=DeferredWaitType.FILES, message=message, due_at=None)
+
+
+def _postpone(tick: Tick, row: TaskRow, message: str | None) -> None:
+    tick.tasks.mark_dirty(row)
+    row.due_at, row.message = tick.now + _RECHECK_DELAY, message
+    tick.state.schedule_poll(row.due_at)
+
+
+def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
+    """Apply the result of a finished helper, and return the tasks that were waiting for it. They must be started."""
+    waiters = [
+        row
+        for row in load_tasks(tick, helper.run, helper.wait_state.waiters)
+        if row.state is TaskState.DEFERRED and row.wait_state.awaited_helper == helper.n
+    ]
+    for row in waiters:
+        tick.update_wait_state(row, awaited_helper=None)
+        tick.transition(row, TaskTransition.UNDEFER, message=None)
+    tick.tasks.ancestors.clear()
+    if helper.name.endswith(INPUTS_SUFFIX):
+        _apply_answers(tick, helper, waiters)
+    elif helper.name.endswith(MERGE_SUFFIX):
+        _apply_merge(tick, helper, waiters)
+    elif helper.kind == TaskKind.JOB and helper.state is TaskState.SUCCEEDED:
+        _apply_recreation(tick, helper)
+    return [row for row in waiters if row.state is TaskState.WAITING]
+
+
+# ── The digests of inputs ───────────────────────────────────────────────────────────────────────────────────
+
+
+def request_input_digests(tick: Tick, row: TaskRow, job: Mapping[str, Json], *, is_fast: bool) -> None:
+    """Defer a cached job until a worker has examined its inputs. `send_input_queries` must follow in this tick."""
+    if not can_add_helpers(tick, row.run):
+        tick.tasks.mark_dirty(row)
+        row.due_at = tick.now if row.run in tick.runs.expanded else tick.now + _RECHECK_DELAY
+        tick.state.schedule_poll(row.due_at)
+        return
+    query = dump_json({"n": row.n, "job": job, "layers": list_layers(tick, row)[0], "is_fast": is_fast})
+    gpus = job.get("resources", {}).get("gpus")
+    group = (row.run, row.task_queue, row.site, row.policy.requires, row.policy.is_teardown, job.get("code"), gpus)
+    tick.tasks.input_queries.setdefault(group, []).append((row, query))
+    tick.transition(row, TaskTransition.DEFER, wait_type=DeferredWaitType.CACHE, message=CHECKING_CACHE, due_at=None)
+
+
+def send_input_queries(tick: Tick) -> None:
+    """Add the helpers that answer this tick's requests for the digests of inputs."""
+    groups, tick.tasks.input_queries = tick.tasks.input_queries, {}
+    for (*_, code, gpus), queries in groups.items():
+        pending = [(row, query) for row, query in reversed(queries) if row.wait_type is DeferredWaitType.CACHE]
+        while pending:
+            batch, size_bytes = [pending.pop()], 0
+            while pending and len(batch) < _MAX_BATCH_QUERIES:
+                if (size_bytes := size_bytes + len(batch[-1][1])) + len(pending[-1][1]) > _MAX_BATCH_BYTES:
+                    break
+                batch.append(pending.pop())
+            # The first task that uses files decides the run's site, so this one must go where the jobs can.
+            spec = ({"code": code} if code else {}) | ({"resources": {"gpus": gpus}} if gpus else {})
+            spec[FILES_FIELD] = {"queries": json.loads(f"[{','.join(query for _, query in batch)}]")}
+            helper = add_file_helper(tick, batch[0][0], INPUTS_SUFFIX, spec)
+            tick.update_wait_state(helper, waiters=tuple(row.n for row, _ in batch))
+            for row, _ in batch:
+                tick.update_wait_state(row, awaited_helper=helper.n)
+
+
+def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> None:
+    """Give jobs the digests of their inputs. A job without an answer asks again, unless the helper has failed."""
+    answers, problem = {}, helper.message if helper.state in COUNTS_AS_FAILED else None
+    if helper.state is TaskState.SUCCEEDED:
+        try:
+            answers = {answer.n: answer for answer in _ANSWERS.validate_json(helper.output or "")}
+        except ValidationError:
+            answers = {}
+        problem = None if answers.keys() & {*helper.wait_state.waiters} else "its inputs could not be examined"
+        helper.output = "null"
+    tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)  # It is large, and of no more use.
+    for row in waiters:
+        answer = answers.get(row.n)
+        if answer is not None and answer.missing:
+            _record_missing(tick, row, helper, answer.missing, "")
+        elif answer is not None and answer.digest:
+            tick.update_wait_state(
+                row, input_digest=answer.digest, input_parts=answer.parts, project_outputs=answer.project_outputs
+            )
+        elif answer is not None or problem:  # The job runs without the cache, and reports a missing input itself.
+            tick.update_wait_state(row, is_uncacheable=True)
+            row.cache_miss = to_single_line(answer.problem if answer else problem or "", _MAX_REASON_LENGTH)
+
+
+# ── Merging manifests ───────────────────────────────────────────────────────────────────────────────────────
+
+
+def _start_merge(tick: Tick, row: TaskRow, merge: PendingMerge) -> TaskRow:
+    merged = getattr(merge.owner.wait_state, merge.field) or MergedManifest()
+    helper = load_task(tick, row.run, merged.helper)
+    if helper is None or helper.state in FINAL_TASK_STATES:
+        spec = {FILES_FIELD: {"merge": {"layers": merge.layers}}, "result": [merge.owner.n, merge.field, merge.end]}
+        helper = add_file_helper(tick, row, MERGE_SUFFIX, spec)
+        tick.update_wait_state(merge.owner, **{merge.field: MergedManifest(merged.count, merged.manifest, helper.n)})
+    return helper
+
+
+def _apply_merge(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> None:
+    n, field, end = helper.parse_spec().get("result", (None, "", 0))
+    owner, output = load_task(tick, helper.run, n), json.loads(helper.output or "null")
+    tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)
+    if isinstance(output, str) and KEY_PATTERN.fullmatch(output):
+        if owner is not None and (getattr(owner.wait_state, field) or MergedManifest()).helper == helper.n:
+            tick.update_wait_state(owner, **{field: MergedManifest(end, output)})
+        return
+    for row in waiters:
+        if missing := _parse_task_numbers(output):
+            _record_missing(tick, row, helper, missing, "")
+        elif helper.state is TaskState.SUCCEEDED or helper.state in COUNTS_AS_FAILED:
+            message = f"the outputs of its upstream tasks cannot be listed: {helper.message or 'the worker has failed'}"
+            tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+
+
+# ── Missing content ─────────────────────────────────────────────────────────────────────────────────────────
+
+
+def handle_missing_files(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
+    """Handle an attempt that found outputs of upstream tasks missing, and return whether the report was one of those.
+
+    The attempt does not count against the task's retries.
+    """
+    tasks = _parse_task_numbers(report.output)
+    if not tasks or row.state is TaskState.CANCELLING or row.kind not in (TaskKind.JOB, TaskKind.STAGE):
+        return False
+    name = to_single_line(report.message, _MAX_REASON_LENGTH)
+    _record_missing(tick, row, row, tasks, name)
+    tick.record_attempt(row, TaskTransition.REPEAT, None, f"it did not start, because {name} had to be created again")
+    tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now)
+    return True
+
+
+def _parse_task_numbers(output: Json) -> list[int]:
+    is_valid = isinstance(output, list) and all(type(n) is int and NO_TASK <= n < 2**31 for n in output)
+    return output[:MAX_MISSING_TASKS] if is_valid else []
+
+
+def _record_missing(tick: Tick, row: TaskRow, finder: TaskRow, tasks: Sequence[int], name: str) -> None:
+    missing = MissingFiles(tuple(tasks), name, finder.dispatched_at or tick.now)
+    tick.update_wait_state(row, missing=missing, missing_rounds=row.wait_state.missing_rounds + 1)
+    for producer in load_tasks(tick, row.run, tasks):
+        if producer.for_each:  # It is merged again.
+            tick.update_wait_state(producer, merged_outputs=None)
+    if NO_TASK in tasks or not name:
+        tick.update_wait_state(row, merged_inputs=None)
+    tick.tasks.ancestors.clear()
+
+
+def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
+    """Return whether a task should try again to get the files that it has missed. Otherwise make it wait.
+
+    Raises:
+        TaskFailedError: If they cannot be created again.
+    """
+    if row.wait_state.missing_rounds > _MAX_MISSING_ROUNDS or row.n in missing.tasks:
+        raise _build_lost_error(row, row, missing, "cannot be provided")
+    producers = [
+        p for p in load_tasks(tick, row.run, missing.tasks) if p.state is TaskState.SUCCEEDED and not p.for_each
+    ]
+    helpers = {
+        h.n: h for h in load_tasks(tick, row.run, [p.wait_state.helper for p in producers if p.wait_state.helper])
+    }
+    awaited, absent = None, list[TaskRow]()
+    for producer in producers:
+        helper = helpers.get(producer.wait_state.helper or NO_TASK)
+        if helper is not None and helper.state not in FINAL_TASK_STATES:
+            awaited = helper
+        elif _must_recreate(tick, row, producer, helper, missing):
+            absent.append(producer)
+    if (changed := next((p for p in absent if TaskFlag.IRREPRODUCIBLE in p.flags), None)) is not None:
+        _request_rerun(tick, row, changed)
+        return False
+    builders = (load_environment_task(tick, producer) for producer in absent)
+    is_rerun_pending = tick.runs.read_many({row.run})[row.run].rerun_pending  # The rerun would wait for new helpers.
+    if absent and (
+        is_rerun_pending
+        or not can_add_helpers(tick, row.run)
+        or any(builder is not None and builder.state not in FINAL_TASK_STATES for builder in builders)
+    ):
+        _postpone(tick, row, None)
+        return False
+    for producer in absent:
+        awaited = _start_recreating(tick, producer, row)
+    if awaited is None:
+        tick.update_wait_state(row, missing=None)
+    else:
+        more = f" and of {len(producers) - 1:,} more" if len(producers) > 1 else ""
+        _wait_for(
+            tick, row, awaited, f"the output of {producers[-1].name}{more}, which {awaited.name} must provide first"
+        )
+    return awaited is None
+
+
+def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow | None, missing: MissingFiles) -> bool:
+    """Return whether a producer's outputs are still missing. `helper` is its latest helper, which has finished."""
+    if helper is not None and helper.name.endswith(RECREATE_SUFFIX):
+        if helper.state in COUNTS_AS_FAILED:
+            message = f"the output of {producer.name} could not be created again; {helper.name} failed"
+            raise TaskFailedError(FailureCause.ERROR, f"{message}: {helper.message}")
+        if helper.state is TaskState.SUCCEEDED and (helper.finished_at or tick.now) > missing.noticed_after:
+            return False
+        if helper.state is TaskState.SUCCEEDED and _get_output_digest(helper) != _get_output_digest(producer):
+            tick.tasks.set_flag(producer, TaskFlag.IRREPRODUCIBLE)
+    is_cacheable = "cache" in producer.parse_spec().get("data", ()) or producer.policy.has_temporary_outputs
+    if producer.kind != TaskKind.JOB or not is_cacheable:
+        raise _build_lost_error(row, producer, missing, "is missing or damaged, and that task is not cached")
+    if producer.wait_state.recreations >= _MAX_RECREATIONS:
+        raise _build_lost_error(row, producer, missing, "keeps disappearing from its store")
+    return True
+
+
+def _build_lost_error(row: TaskRow, producer: TaskRow, missing: MissingFiles, problem: str) -> TaskFailedError:
+    subject = missing.name if missing.name and missing.tasks == (producer.n,) else "an output"
+    advice = f"to create it again, use `warrener rerun {row.run} --from '{producer.name}'`"
+    return TaskFailedError(FailureCause.ERROR, f"{subject} of {producer.name} {problem}; {advice}")
+
+
+def _get_output_digest(row: TaskRow) -> str:
+    return parse_task_files(row.files).output_digest
+
+
+def _request_rerun(tick: Tick, row: TaskRow, producer: TaskRow) -> None:
+    """Request a rerun from an irreproducible producer. Raise `TaskFailedError` if that is impossible."""
+    run = tick.runs.get_for_update(row.run)
+    assert run is not None
+    reason = f"{producer.name} did not reproduce its deleted output"
+    # A rerun would wait for the items of a `finally` map, and so for this task.
+    if (
+        run.tasks > LARGE_RUN_TASKS
+        or run.state != RunState.RUNNING
+        or (row.policy.is_teardown and row.parent is not None)
+    ):
+        advice = f"when the run has ended, use `warrener rerun {run.id} --from '{producer.name}'`"
+        raise TaskFailedError(FailureCause.ERROR, f"{reason}, so all tasks that use it must run again; {advice}")
+    if not run.rerun_pending:
+        tick.add_command(run.id, "rerun", reason, dump_json({IRREPRODUCIBLE_FIELD: True}))
+        tick.runs.set_rerun_pending(run, is_pending=True)
+    _postpone(tick, row, f"{reason}, and will be rerun with the tasks that use it")
+
+
+def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow:
+    key = producer.scheduling_key.planned
+    key = key._replace(limits=tuple(use for use in key.limits if use.keep == KEEP_FOR_ATTEMPT))
+    policy, spec = producer.policy.model_copy(update=_RECREATE_POLICY), parse_unresolved_spec(producer)
+    if producer.templated:
+        results, budget = tick.get_upstream_results(producer.run, spec), tick.cost.new_evaluation_budget()
+        spec = resolve_spec(spec, results, attempt=max(1, producer.attempt), eval_budget=budget)
+    helper = add_helper(tick, producer, RECREATE_SUFFIX, spec or producer.parse_spec(), policy, key=key)
+    helper.kind, helper.slots, helper.due_at = TaskKind.JOB, producer.slots, tick.now
+    helper.cache_miss = f"{reader.name.removesuffix(RECREATE_SUFFIX)} needs its output, which is no longer stored"
+    tick.update_wait_state(producer, helper=helper.n, recreations=producer.wait_state.recreations + 1)
+    tick.state.schedule_poll(tick.now)
+    return helper
+
+
+def _apply_recreation(tick: Tick, helper: TaskRow) -> None:
+    producer = load_task(tick, helper.run, helper.parent)
+    if producer is None or producer.state is not TaskState.SUCCEEDED or producer.wait_state.helper != helper.n:
+        return
+    if TaskFlag.CACHE_HIT in producer.flags:  # Its job has run after all, which is what users want to know.
+        producer.cache_miss = helper.cache_miss
+    tick.tasks.set_flag(producer, TaskFlag.TEMPORARY_DELETED | TaskFlag.CACHE_HIT, value=False)
+    producer.message = f"it ran again as {helper.name}, because {helper.cache_miss}"
+    if _get_output_digest(helper) == _get_output_digest(producer):
+        producer.files = helper.files  # The contents may be in another store now, and the old manifest may be gone.
+        update_cache_entry(tick, producer)

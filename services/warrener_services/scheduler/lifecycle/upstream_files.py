@@ -1,0 +1,166 @@
+"""Lists the manifests of a task's upstream tasks, from which its worker selects the inputs.
+
+The scheduler never reads a manifest. It sends their digests as *layers*, in an order in which the tasks could have run.
+An item of a map that follows other maps gets only the matching item of those. If there would be too many layers, a
+helper task first merges them into one manifest, a page at a time. That of a large map is shared by all its readers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from graphlib import TopologicalSorter
+from typing import Literal, NamedTuple
+
+from warrener.core.ids import RunId, TaskRef
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.db.rows.map_tasks import MapTaskRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.files.manifest import NO_TASK
+from warrener.messages.files import MAX_LAYERS, UNKNOWN_MANIFEST, Layer, parse_task_files
+from warrener.scheduling.joins import ON_EACH
+from warrener.scheduling.wait_state import MergedManifest
+from warrener.workflows.planning.map_items import list_followed_maps
+from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task
+from warrener_services.scheduler.state.runs import RunDependencyGraph
+from warrener_services.scheduler.tick.tick import Tick
+
+MAX_UNMERGED_ITEMS = 32
+"""The number of items up to which a map's readers get the manifests of the single items."""
+_PAGE_SIZE = MAX_LAYERS - 1
+
+
+class PendingMerge(NamedTuple):
+    """The next step of a merge, whose result goes into a field of the wait state of `owner`, and covers `end` parts."""
+
+    owner: TaskRow
+    field: Literal["merged_inputs", "merged_outputs"]
+    layers: list[Layer]
+    end: int
+
+
+class _Ancestors(NamedTuple):
+    """The layers of a top-level task. A `MapTaskRow` stands for the layer of the matching item of that map."""
+
+    layers: list[Layer | tuple[MapTaskRow, bool]]
+    merges: list[PendingMerge]
+
+
+def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerge]]:
+    """Return the layers of a task, and the merges that are missing for them. Each of those is an unknown manifest."""
+    if row.kind not in (TaskKind.JOB, TaskKind.STAGE) or not tick.runs.read_many({row.run})[row.run].has_files:
+        return [], []
+    task = (load_task(tick, row.run, row.parent) if is_helper(row) else None) or row
+    if task.parent is None:
+        ancestors, index = _list_ancestors(tick, task.ref), -1
+    else:
+        if (parent := TaskRef(row.run, task.parent)) not in tick.tasks.ancestors:
+            tick.tasks.ancestors[parent] = _list_ancestors(tick, parent)
+        ancestors, items = tick.tasks.ancestors[parent], _load_maps(tick, row.run, [task.parent]).get(task.parent)
+        index = -1 if items is None else task.n - items.first
+    followed = [found for found in ancestors.layers if not isinstance(found, Layer) and 0 <= index < found[0].created]
+    manifests = _load_manifests(tick, row.run, [items.first + index for items, _ in followed])
+    layers = [
+        found if isinstance(found, Layer) else Layer(n, manifests[n], found[1])
+        for found in ancestors.layers
+        if isinstance(found, Layer) or (found in followed and (n := found[0].first + index) in manifests)
+    ]
+    merges = ancestors.merges
+    if len(layers) > _PAGE_SIZE:
+        merged = row.wait_state.merged_inputs or MergedManifest()
+        done = [Layer(NO_TASK, merged.manifest)] if merged.manifest else []
+        if not merges and merged.count < len(layers):
+            page = layers[merged.count : merged.count + _PAGE_SIZE]
+            merges = [PendingMerge(row, "merged_inputs", [*done, *page], merged.count + len(page))]
+        layers = [Layer(NO_TASK, UNKNOWN_MANIFEST)] if merges else done
+    if row.policy.repeats and (previous := parse_task_files(row.files).outputs):
+        layers.append(Layer(row.n, previous, is_direct=True))
+    return layers, merges
+
+
+def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
+    graph = _get_graph(tick, ref)
+    direct = graph.needs.get(ref.n, {})
+    is_whole: dict[int, bool] = {}
+    pending = [(need, not is_each) for need, is_each in direct.items()]
+    if ref.n in graph.final_tasks:
+        pending += ((n, True) for n in graph.positions if n not in graph.final_tasks)
+    while pending:
+        n, whole = pending.pop()
+        if n not in is_whole or whole > is_whole[n]:
+            is_whole[n] = whole
+            pending += ((need, whole or not is_each) for need, is_each in graph.needs.get(n, {}).items())
+    maps, manifests = _load_maps(tick, ref.run, is_whole.keys() & graph.maps), _load_manifests(tick, ref.run, is_whole)
+    found = _Ancestors([], [])
+    for n in sorted(is_whole.keys() & (manifests.keys() | maps.keys()), key=graph.positions.__getitem__):
+        if n not in maps:
+            found.layers.append(Layer(n, manifests[n], n in direct))
+        elif not is_whole[n]:
+            found.layers.append((maps[n], n in direct))
+        elif (task := load_task(tick, ref.run, n)) is not None and task.state in FINAL_TASK_STATES:
+            _add_whole_map(tick, found, task, maps[n], is_direct=n in direct)
+    return found
+
+
+def _add_whole_map(tick: Tick, found: _Ancestors, task: TaskRow, items: MapTaskRow, *, is_direct: bool) -> None:
+    merged = task.wait_state.merged_outputs or MergedManifest()
+    done = [Layer(task.n, merged.manifest, is_direct)] if merged.manifest else []
+    for start in range(merged.count, items.created, _PAGE_SIZE):
+        end = min(start + _PAGE_SIZE, items.created)
+        manifests = _load_manifests(tick, task.run, range(items.first + start, items.first + end))
+        page = [Layer(n, manifest, is_direct) for n, manifest in sorted(manifests.items())]
+        if items.created <= MAX_UNMERGED_ITEMS:
+            done += page
+        elif page:
+            found.merges.append(PendingMerge(task, "merged_outputs", [*done, *page], end))
+            found.layers.append(Layer(task.n, UNKNOWN_MANIFEST))
+            return
+        else:
+            tick.update_wait_state(task, merged_outputs=MergedManifest(end, merged.manifest))
+    found.layers.extend(done)
+
+
+def _load_maps(tick: Tick, run: RunId, numbers: Iterable[int]) -> dict[int, MapTaskRow]:
+    """Return the rows of those of some tasks that are maps with items."""
+    refs = [TaskRef(run, n) for n in numbers]
+    rows = {ref: active.row if (active := tick.state.maps.get(ref)) else tick.maps.get_changed(ref) for ref in refs}
+    if unknown := [ref for ref, row in rows.items() if row is None]:
+        rows |= tick.tx.maps.load(unknown)
+    return {ref.n: row for ref, row in rows.items() if row is not None and row.size}
+
+
+def _load_manifests(tick: Tick, run: RunId, numbers: Iterable[int]) -> Mapping[int, str]:
+    """Return the manifests of those of some tasks that have outputs."""
+    changed = {n: tick.tasks.get_changed(TaskRef(run, n)) for n in numbers}
+    texts = tick.tx.tasks.get_files(run, [n for n, row in changed.items() if row is None])
+    texts |= {n: row.files for n, row in changed.items() if row is not None and row.files}
+    return {n: manifest for n, text in texts.items() if (manifest := parse_task_files(text).outputs)}
+
+
+def _get_graph(tick: Tick, ref: TaskRef) -> RunDependencyGraph:
+    """Return the dependencies between the tasks of a run, without map items. They change only if tasks are added."""
+    run, known = tick.runs.read_many({ref.run})[ref.run], tick.state.runs.dependency_graphs
+    if (graph := known.get(run.id)) is not None and graph.source == run.digest and ref.n in graph.positions:
+        return graph
+    rows = {row.n: row for row in tick.tx.tasks.list_top_level(run.id)}
+    rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run.id) if row.parent is None}
+    edges = [
+        *tick.tx.tasks.list_top_level_needs(run.id),
+        *(e[1:] for e in tick.changes.tasks.new_needs if e[0] == run.id),
+    ]
+    followed = {n: row.for_each for n, row in rows.items() if '"for_each"' in row.spec and row.for_each}
+    needs: dict[int, dict[int, bool]] = {n: {} for n in sorted(rows)}
+    for upstream, n, condition in edges:
+        if n in rows and upstream in rows:
+            needs[n][upstream] = condition == ON_EACH
+    for n, fields in followed.items():  # Such a map needs no edge of its own if another one already orders it.
+        for link in list_followed_maps(fields) if "of" in fields else ():
+            if link["of"] in rows:
+                needs[n].setdefault(link["of"], True)
+    final_tasks = {n for n, row in rows.items() if row.policy.is_finally}
+    order = sorted(TopologicalSorter(needs).static_order(), key=final_tasks.__contains__)
+    graph = RunDependencyGraph(run.digest, needs, {n: i for i, n in enumerate(order)}, set(followed), final_tasks)
+    if run.state != RunState.ACCEPTED:  # A large run starts before all of its tasks are stored.
+        known[run.id] = graph
+    return graph
