@@ -7,6 +7,7 @@ what is known at submission.
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -19,16 +20,17 @@ from pydantic import ValidationError
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
+from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
 from warrener.core.yaml_shorthands import ensure_list
+from warrener.files.manifest import FileView
 from warrener.fs.code_package import CodePackage, list_package_files
 from warrener.fs.job_files import has_overlap
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.workflows.command_words import CommandWord
 from warrener.workflows.glob_items import UnusableNameError, list_glob_items
-from warrener.workflows.job_inputs import match_source_paths, resolve_inputs, suggest_path
+from warrener.workflows.job_inputs import InputResolver, SourceReader, match_source_paths, suggest_path
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import GlobListingSpec, bind_item
 from warrener.workflows.planning.path_patterns import PathIndex, PathParser, compare_paths, to_stars
@@ -74,8 +76,16 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
                     rendered = run.render(job, item)
                     is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
                     spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
-                    inputs = resolve_inputs(spec, None, _OWN_FILES, missing_ok=True)
-                    found.update(Path(spec.directory or "/", file.name) for file, *_ in inputs if file.kind == "file")
+                    inputs = InputResolver(spec, FileView(), SourceReader(_OWN_FILES, None)).resolve(missing_ok=True)
+                    patterns.update(
+                        (
+                            *inputs.absolute.declared,
+                            *(filter(os.path.isfile, inputs.absolute.named) if CACHED_ENV_VAR in spec.env else ()),
+                        )
+                    )
+                    found.update(
+                        Path(spec.directory or "/", file.path) for file in inputs.entries if file.kind == "file"
+                    )
             patterns.update(run.iter_open_paths(job) if is_open else ())
         for pattern in (pattern for pattern in patterns if definition.directory or pattern.startswith("/")):
             for path in (directory / name for name in match_source_paths(directory, pattern)):

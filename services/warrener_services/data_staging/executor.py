@@ -27,12 +27,14 @@ from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import format_name, has_scheme
+from warrener.files.run_files import SiteFiles
 from warrener.fs.project_roots import current_project
 from warrener.fs.remote_files import download_remote_files, has_stores
 from warrener.fs.temporary_files import get_placeholder_dir
 from warrener.fs.threads import run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.cache import TEMPORARY_FIELD, TemporaryOutputsRequest
+from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError
@@ -173,6 +175,12 @@ class StageExecutor:
 
             check_access(await run_in_thread(LocalAccess.from_settings, self._settings))
         site, dispatch = assignment.site, assignment.dispatch
+        if FILES_FIELD in dispatch.body:
+            return (
+                await SiteFiles(site)
+                .open(dispatch.project)
+                .handle(FilesRequest.model_validate(dispatch.body[FILES_FIELD]))
+            )
         if self._stored_runs is not None:
             try:
                 return await self._execute_stored(assignment, self._stored_runs)

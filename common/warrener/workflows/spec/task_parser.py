@@ -510,7 +510,7 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         deadline_at=task.deadline_at,
         expected_duration_s=_to_seconds(task.expected_duration),
         retries=task.retries,
-        on_lost=task.policy.on_lost,
+        on_lost=task.on_lost,
         on_site_lost=task.on_site_lost,
         allows_cross_site=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
         once=spec.get("once") is True,
