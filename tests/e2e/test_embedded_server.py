@@ -82,7 +82,8 @@ def test_clients_share_one_server_that_restarts_after_a_crash_and_stops_with_the
     with ThreadPoolExecutor() as pool:
         (pids,) = {future.result() for future in [pool.submit(follow), pool.submit(follow)]}
     assert pids[0] != pids[1]
-    assert not any(map(is_running, pids))
+    # A client that is not the parent of the server sees its socket close just before the process ends.
+    wait_until_sync(lambda: not any(map(is_running, pids)))
     assert len(list_job_pids(project)) == 1
 
 

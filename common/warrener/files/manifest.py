@@ -10,7 +10,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
-from itertools import groupby, takewhile
+from itertools import groupby, starmap, takewhile
 from typing import Literal, NamedTuple
 
 KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
@@ -18,6 +18,7 @@ KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
 NO_TASK = -1
 
 _MAX_MERGED_ENTRIES = 100
+_MAX_MODE = 0o777
 _MAX_PATH_LENGTH = 4_096
 
 
@@ -152,7 +153,7 @@ def parse_entry(fields: Sequence[object]) -> Entry:
     if (
         tuple(map(type, entry)) != (str, str, int, int, int, str, str, str, str, int, bool, str)
         or entry.kind not in ("file", "directory", "link", "removed")
-        or not (0 <= entry.mode <= 0o777 and 0 <= entry.size_bytes < 2**63 and abs(entry.mtime_ns) < 2**63)
+        or not (0 <= entry.mode <= _MAX_MODE and 0 <= entry.size_bytes < 2**63 and abs(entry.mtime_ns) < 2**63)
         or (entry.kind == "file" and not KEY_PATTERN.fullmatch(entry.key))
     ):
         raise ValueError(f"invalid entry for {str(entry.path)[:200]!r}")
@@ -195,7 +196,8 @@ class FileView:
     def __init__(self, layers: Iterable[tuple[int, Manifest]] = ()) -> None:
         self._layers: list[tuple[int, Manifest]] = []
         for is_small, group in groupby(layers, lambda layer: len(layer[1]) <= _MAX_MERGED_ENTRIES):
-            self._layers += [(NO_TASK, overlay(_assign(*layer) for layer in group))] if is_small else group
+            found = [*group]
+            self._layers += [(NO_TASK, overlay(starmap(_assign, found)))] if is_small else found
 
     def select(self, pattern: str) -> list[Entry]:
         """Return what `Manifest.select` would for the combined manifests, with the `task` of each entry."""
@@ -221,7 +223,7 @@ class FileView:
 
     def combine(self) -> Manifest:
         """Return one manifest that has the same effect as all of them."""
-        return overlay(_assign(*layer) for layer in self._layers)
+        return overlay(starmap(_assign, self._layers))
 
 
 def _assign(task: int, entries: Iterable[Entry]) -> Iterable[Entry]:

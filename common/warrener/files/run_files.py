@@ -49,6 +49,7 @@ class LocalStore:
             self._directory.sync(files)
 
         await run_in_thread(put)
+        on_progress(sum(path.stat().st_size for path in files.values()))
 
     async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
         def get() -> set[str]:
@@ -60,7 +61,9 @@ class LocalStore:
                     missing.discard(key)
             return missing
 
-        return await run_in_thread(get)
+        missing = await run_in_thread(get)
+        on_progress(sum(into.get_path(key).stat().st_size for key in {*keys} - missing))
+        return missing
 
     async def list_contents(self) -> Sequence[StoredContent]:
         return await run_in_thread(lambda: [*self._directory.list_contents()])
@@ -228,21 +231,20 @@ class RunFiles:
     async def verify(self, entries: Sequence[Entry]) -> None:
         """Raise the errors of `send` unless the files in `local`, and the sources, have their expected contents."""
 
-        def verify() -> None:
-            damaged = []
-            for entry in _list_files(entries):
-                try:
-                    with open_regular_file(Path(entry.source)) if entry.source else self.local.open(entry.key) as file:
-                        if not isinstance(file, int) and self.local.digests.get_digest(file.fileno()) != entry.digest:
-                            raise FileNotFoundError
-                except FileNotFoundError:
-                    if entry.source:
-                        raise DigestMismatchError(f"{entry.path} changed while it was copied") from None
-                    damaged.append(entry)
-            if damaged:
-                raise MissingContentError(damaged[0].path, {entry.task for entry in damaged})
+        def is_intact(entry: Entry) -> bool:
+            with suppress(FileNotFoundError):
+                if not entry.source:
+                    with self.local.open(entry.key):
+                        return True
+                with open_regular_file(entry.source) as file:
+                    return self.local.digests.get_digest(file.fileno()) == entry.digest
+            return False
 
-        await run_in_thread(verify)
+        damaged = await run_in_thread(lambda: [entry for entry in _list_files(entries) if not is_intact(entry)])
+        if sources := [entry for entry in damaged if entry.source]:
+            raise DigestMismatchError(f"{sources[0].path} changed while it was copied")
+        if damaged:
+            raise MissingContentError(damaged[0].path, {entry.task for entry in damaged})
 
     async def _delete_temporary(self, manifest: str) -> None:
         """Delete the temporary outputs that a manifest lists, here and in the stores that received them."""

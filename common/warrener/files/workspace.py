@@ -58,6 +58,7 @@ class WorkspacePlan(NamedTuple):
         outputs: The declared outputs. Without any, a private directory's outputs are whatever the job has written.
         temporary: Those of the outputs that are temporary.
         input_mode: How large inputs are placed.
+        writable: The inputs that are always copies, like those that are also outputs.
         project_dir: The directory in which the job works, unless it has a private one. No input is placed there.
         inline_files: The files that the target writes for the job.
         support: The entries of `support/`.
@@ -72,6 +73,7 @@ class WorkspacePlan(NamedTuple):
     inline_files: Sequence[str] = ()
     support: Sequence[Entry] = ()
     context: str = ""
+    writable: Sequence[str] = ()
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
@@ -149,6 +151,15 @@ def _get_nesting(paths: Iterable[str]) -> str:
     return ".job/" * max((path.split("/").count("..") for path in paths), default=0)
 
 
+def _locate(entries: Iterable[Entry], nesting: str) -> dict[str, Entry]:
+    """Return entries by their paths from the outermost directory. Raise `OSError` if one could be created elsewhere."""
+    paths = {posixpath.normpath(nesting + entry.path): entry for entry in entries}
+    for name in paths:
+        if not is_inner_path(name) or any(p in paths and paths[p].kind != "directory" for p in iter_parents(name)):
+            raise OSError(f"the input {name[:200]!r} leads outside the job's directory")
+    return paths
+
+
 class Workspace:
     """The directory of one attempt. All methods block on disk I/O, and may raise `OSError`."""
 
@@ -186,11 +197,8 @@ class Workspace:
 
     def _place(self, entries: Sequence[Entry], root: str, nesting: str, placed: _Placed) -> set[str]:
         """Create entries below a subdirectory, and return the keys of those whose content turned out to be missing."""
-        paths = {posixpath.normpath(nesting + entry.path): entry for entry in entries}
-        for name in paths:
-            if not is_inner_path(name) or any(p in paths and paths[p].kind != "directory" for p in iter_parents(name)):
-                raise OSError(f"the input {name[:200]!r} leads outside the job's directory")
-        base, outputs, missing = self.directory / root, PathPatterns(placed.plan.outputs), set[str]()
+        paths, base, missing = _locate(entries, nesting), self.directory / root, set[str]()
+        outputs = PathPatterns((*placed.plan.outputs, *placed.plan.writable))
         for parent in sorted({posixpath.dirname(name) for name in paths}):
             (base / parent).mkdir(parents=True, exist_ok=True)
         linked = set[tuple[str, int, int]]()  # Programs such as `tar` and `cp -a` would notice two links to one file.
@@ -362,10 +370,8 @@ class _OutputScan:
         for name, stats in found.items():
             if name in self._outputs:
                 self._add(name, self._job_dir / name, stats)
-            elif name in self._inputs and not self._is_modified(self._inputs[name], stats):
-                continue
-            elif name in self._inputs and (self._plan.outputs or self._inputs[name].task < 0):
-                raise _build_modified_error(self._inputs[name])
+            elif name in self._inputs:
+                self._check_input(self._inputs[name], stats)
             elif name in self._plan.inline_files:
                 continue
             elif not self._plan.outputs:
@@ -375,13 +381,33 @@ class _OutputScan:
         for name, entry in self._inputs.items():
             if name.startswith("../") and entry.kind == "file":
                 with suppress(FileNotFoundError):
-                    if self._is_modified(entry, (self._job_dir / name).lstat()):
-                        raise _build_modified_error(entry)
+                    self._check_input(entry, (self._job_dir / name).lstat())
             elif not self._plan.outputs and name not in found and entry.task >= 0:
                 self._entries.append(Entry(name, "removed"))
         if not self._plan.outputs:  # A directory that only leads to inputs was not created by the job.
             parents = {parent for name in (*self._inputs, *self._plan.inline_files) for parent in iter_parents(name)}
             self._entries = [e for e in self._entries if e.kind != "directory" or e.path not in parents]
+
+    def _check_input(self, entry: Entry, stats: os.stat_result) -> None:
+        """Raise `TaskFailedError` if an input was modified, unless that makes it one of the job's outputs."""
+        is_output = not self._plan.outputs and entry.task >= 0
+        if not self._is_modified(entry, stats):
+            is_touched = (stats.st_mode & 0o777, stats.st_mtime_ns) != (entry.mode, entry.mtime_ns)
+            if is_output and is_touched and entry.kind == "file" and stat.S_ISREG(stats.st_mode):
+                self._add(entry.path, self._job_dir / entry.path, stats)
+            return
+        # Any job that shares the file may have written to it.
+        is_shared = (
+            stat.S_ISLNK(stats.st_mode)
+            if self._plan.input_mode == "symlink"
+            else (
+                f"files/{entry.path}" in self._placed.linked
+                and self._placed.signatures[entry.path].startswith(f"{stats.st_ino} ")
+            )
+        )
+        if not is_output or is_shared:
+            raise _build_modified_error(entry, may_copy=is_output)
+        self._add(entry.path, self._job_dir / entry.path, stats)
 
     def _is_modified(self, entry: Entry, stats: os.stat_result) -> bool:
         path = self._job_dir / entry.path
@@ -395,11 +421,7 @@ class _OutputScan:
             stats = path.lstat()
         if get_signature(stats) == self._placed.signatures.get(entry.path):
             return False
-        if not stat.S_ISREG(stats.st_mode) or stats.st_size != entry.size_bytes or self._hash(path) != entry.digest:
-            return True
-        # Without declared outputs, a new mode or time is passed on to later tasks like any other change.
-        is_touched = (stats.st_mode & 0o777, stats.st_mtime_ns) != (entry.mode, entry.mtime_ns)
-        return is_touched and not self._plan.outputs and entry.task >= 0 and self._plan.input_mode != "symlink"
+        return not stat.S_ISREG(stats.st_mode) or stats.st_size != entry.size_bytes or self._hash(path) != entry.digest
 
     def _hash(self, path: Path) -> str:
         if not self._plan.project_dir and not os.access(path, os.R_OK):
@@ -445,7 +467,7 @@ class _OutputScan:
             self._add(f"{link.path}/{name}", target / name, stats)
 
     def _is_own(self, real_path: Path) -> bool:
-        """Return whether a path is in the job's directory or is one of its inputs. A job may be unable to read others."""
+        """Return whether a path is one of the job's own files or inputs. It may be unable to read any others."""
         depth = 0 if self._plan.project_dir else _get_nesting(self._inputs).count("/")
         if real_path.is_relative_to((self._job_dir, *self._job_dir.parents)[depth]):
             return True
@@ -486,11 +508,11 @@ def _walk(
     while pending:
         raise_if_cancelled()
         current = pending.pop()
+        if current.count("/") >= _MAX_DEPTH or (not current and root.is_symlink()):
+            if not is_lenient or (outputs is not None and outputs.overlaps(current)) or not current:
+                raise OSError(f"{current[:200] or root.name} is a link, or is more than {_MAX_DEPTH} levels deep")
+            continue
         try:
-            if current.count("/") >= _MAX_DEPTH or (not current and root.is_symlink()):
-                raise OSError(
-                    f"{current[:200] or root.name} is a link, or is nested more than {_MAX_DEPTH} levels deep"
-                )
             with os.scandir(root / current) as children:
                 found = [(posixpath.join(current, child.name), child.stat(follow_symlinks=False)) for child in children]
         except OSError:
@@ -501,8 +523,10 @@ def _walk(
         yield from found
 
 
-def _build_modified_error(entry: Entry) -> TaskFailedError:
+def _build_modified_error(entry: Entry, *, may_copy: bool) -> TaskFailedError:
     advice = "to keep the new version as a result, list it in outputs as well"
+    if may_copy:
+        advice = "jobs share this large file; to give the job its own, set `input_mode: copy`"
     if entry.task < 0:
         advice = f"to change the file in the workflow's directory, set `workdir: project`; {advice}"
     return TaskFailedError(FailureCause.REJECTED, f"the input {entry.path} was modified while the job ran; {advice}")

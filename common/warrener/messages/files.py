@@ -25,7 +25,7 @@ _OptionalDigest = Annotated[str, StringConstraints(pattern=r"^(?:[0-9a-f]{64})?$
 
 
 class Layer(NamedTuple):
-    """The outputs of an upstream task, or of several. `is_direct` says whether an edge leads from there to the reader."""
+    """The outputs of an upstream task, or of several. `is_direct` says whether the reader has an edge from it."""
 
     task: int
     manifest: DigestText
@@ -105,7 +105,7 @@ class MergeRequest(MessageModel):
 class FilesRequest(MessageModel):
     """Work on files for other tasks of a run. At most one field is set."""
 
-    queries: list[InputQuery] = []
+    queries: list[InputQuery] = Field(default=[])
     """The task's output is a list with the `InputDigests` of as many of them as fit into one report."""
     merge: MergeRequest | None = None
     delete_temporary: DigestText | None = None

@@ -84,7 +84,9 @@ class SourceReader:
         Raises:
             TaskFailedError: If a path is not allowed.
         """
-        pending = [(name, path if root is not None else self.access.resolve(path), ())]
+        pending: list[tuple[str, Path, tuple[Path, ...]]] = [
+            (name, path if root is not None else self.access.resolve(path), ())
+        ]
         while pending:
             name, path, ancestors = pending.pop()
             stats = path.stat()
@@ -308,7 +310,7 @@ class InputResolver:
             if not word.is_fragment and "\0" not in name and not name.startswith(_VIRTUAL_DIRECTORIES):
                 self._named.append(name)
             return []
-        if not parts[0].strip("*.") and "*" not in name or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:
+        if (not parts[0].strip("*.") and "*" not in name) or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:
             return []
         if name in self._found and self._found[name].kind == "file":
             return [self._found[name]]

@@ -161,7 +161,7 @@ class JobExecutor:
 
         if not isinstance(self._target, LocalTarget) or self._is_remote:
             raise build_confinement_error("this worker has a target; ask an administrator to move it to another pool")
-        check_access(self._stager.access)
+        check_access(self._files.access)
 
     async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec, job: Job) -> Job:
         """Give a job its files, and return it with the mounts that its container needs for them."""
@@ -188,9 +188,9 @@ class JobExecutor:
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         self._report_initial_status(assignment)
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
-        if self._environments is not None and assignment.ref not in self._handles:
-            if (built := assignment.parse_spec(JobSpec).environment) is not None and built.manager != "modules":
-                await self._environments.use_own_copy(assignment, built)
+        built = assignment.parse_spec(JobSpec).environment if self._environments else None
+        if self._environments and built and built.manager != "modules" and assignment.ref not in self._handles:
+            await self._environments.use_own_copy(assignment, built)
         job = await self._prepare(assignment)
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
@@ -262,7 +262,7 @@ class JobExecutor:
     async def _examine_failure(
         self, assignment: AssignedAttempt, error: TaskFailedError, errors: str, redactor: SecretRedactor
     ) -> None:
-        """Keep what a failed job has written, and look for a hint. If its errors went to a file, log the end of that."""
+        """Keep what a failed job has written, and look for a hint. If its errors went to a file, log its end."""
         spec = assignment.parse_spec(JobSpec)
         failed = await self._files.keep_failed(assignment, [] if errors else list_stderr_targets(spec.argv, spec.env))
         for name, text in failed.tails.items():

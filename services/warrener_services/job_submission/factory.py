@@ -34,7 +34,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             settings.secrets_dir,
             site=site,
             worker=provider.worker,
-            files=JobFiles(host, stores, access, code_fetcher, url_inputs, provider.default_image),
+            files=JobFiles(host, stores, access, code_fetcher, url_inputs, default_image=provider.default_image),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             remote_python=settings.target_python,
             inherit_env=settings.inherit_env,

@@ -26,6 +26,7 @@ from pydantic import ValidationError
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, WaitReporter
@@ -104,7 +105,7 @@ class JobFiles:
 
     def __init__(
         self, host: JobHost, stores: SiteFiles, access: LocalAccess, code_fetcher: CodePackageFetcher,
-        url_inputs: UrlInputFetcher, default_image: str = "",
+        url_inputs: UrlInputFetcher, *, default_image: str = "",
     ) -> None:  # fmt: skip
         self.host, self.stores, self.access, self.code_fetcher = host, stores, access, code_fetcher
         self._url_inputs, self._default_image = url_inputs, default_image
@@ -120,14 +121,15 @@ class JobFiles:
         if not spec.prefers_project_dir:
             return None
         try:
-            if not self.host.is_local:
-                raise TaskFailedError(FailureCause.REJECTED, f"its target {self.host.name} has its own file system")
-            return self.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+            if self.host.is_local:
+                return self.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+            problem = f"its target {self.host.name} has its own file system"
         except TaskFailedError as error:
-            if spec.workdir is None:
-                return None
-            advice = "declare its files, and set `workdir: private`"
-            raise TaskFailedError(error.cause, f"the task has `workdir: project`, but {error}; or {advice}") from None
+            problem = str(error)
+        if spec.workdir is None:
+            return None
+        message = f"the task has `workdir: project`, but {problem}; or declare its files, and set `workdir: private`"
+        raise TaskFailedError(FailureCause.REJECTED, message)
 
     def get_job_dir(self, dispatch: Dispatch, spec: JobSpec) -> Path:
         """Return a job's working directory on its host. This blocks."""
@@ -261,6 +263,9 @@ class JobFiles:
             project_dir=str(resolved.project_dir or ""),
             inline_files=[*spec.files],
             support=support,
+            writable=[]
+            if spec.outputs
+            else [normalize_path(w.text) for w in resolved.inputs.words if w.use == "redirect"],
             context=json.dumps([manifest, resolved.digests.digest, warnings]),
         )
         for _ in range(_MAX_FILL_ROUNDS):

@@ -37,6 +37,7 @@ class LocalJobHost:
         return LocalStore(open_store(self.site, project))
 
     async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
+        del project  # `LocalAccess` knows the project of the current attempt.
         reader = SourceReader(self._access, DigestCache(self.site.digests_dir))
         return await run_in_thread(reader.list_absolute, inputs, "this worker's host")
 

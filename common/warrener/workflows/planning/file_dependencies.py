@@ -561,7 +561,7 @@ class _EdgeBuilder:
         return tuple(dict.fromkeys(text for text in texts if not _is_whole_template(text)))
 
     def _list_upstream_outputs(self, n: int, matches: Sequence[_Match]) -> tuple[str, ...]:
-        """Return the outputs that vary by item or have a `*`, for the inputs that can also come from the workflow's directory."""
+        """Return the outputs that vary by item or have a `*`, and overlap with an input that has source files too."""
         patterns = (
             to_stars(match.written.pattern)
             for match in matches

@@ -23,7 +23,7 @@ def build_log_page(
     tx: Transaction, task: TaskRow, attempt: int | None, *, stream: str, start: int, limit: int
 ) -> LogPage:
     """Build a page of one stream of a log. Raise `NotFoundError` if the task has no such attempt."""
-    source = find_log_source(tx, task, attempt)
+    source = find_log_source(task, attempt)
     rows = _list_chunks(tx, source, stream, start, limit)
     chunks = list(_trim_overlaps(rows, start))
     return LogPage(
@@ -59,7 +59,7 @@ def build_combined_log_page(
     has_more, is_open = sum(map(len, rows)) >= limit, _is_open(task, source)
     return CombinedLogPage(
         attempt=source.number,
-        latest_attempt=find_log_source(tx, task, None).number,
+        latest_attempt=find_log_source(task, None).number,
         chunks=chunks,
         next_stdout=offsets["stdout"],
         next_stderr=offsets["stderr"],

@@ -519,13 +519,12 @@ class LogSource(NamedTuple):
     is_cached: bool = False
 
 
-def find_log_source(tx: Transaction, task: TaskRow, attempt: int | None) -> LogSource:
+def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
     """Return the attempt that has a task's log. For a cached result, this is the attempt that computed it.
 
     Args:
-        tx: The transaction.
         task: The task.
-        attempt: The attempt number as users see it, or None for the latest. A cache hit counts as one more attempt.
+        attempt: The attempt number, or None for the latest. A cache hit counts as one more attempt.
 
     Raises:
         NotFoundError: If the task has no such attempt.

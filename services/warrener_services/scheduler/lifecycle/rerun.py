@@ -339,9 +339,8 @@ def reopen_tasks(
     dropped_items = {n for n in not_done if rows[n].parent in replaced}
     # A task that still needs the temporary files gets a new helper.
     dropped_items |= {n for n, row in rows.items() if is_helper(row) and row.state in _UNSUCCESSFUL_STATES}
-    for row in rows.values():
-        if row.parent in replaced and TaskFlag.IRREPRODUCIBLE in row.flags:
-            tick.tasks.set_flag(row, TaskFlag.IRREPRODUCIBLE, value=False)
+    for n in (n for n in graph.irreproducible if rows[n].parent in replaced):
+        tick.tasks.set_flag(rows[n], TaskFlag.IRREPRODUCIBLE, value=False)
     # Items of a replaced list are not rerun, because the new list has its own items.
     rerun = {n for n in rerun if rows[n].parent not in relisted or rows[n].parent not in rerun} | dropped_items
     # Unstarted successors of the reopened tasks must recount their unmet dependencies.

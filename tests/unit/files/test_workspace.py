@@ -1,0 +1,229 @@
+"""A job gets regular files at every size, cannot damage their originals, and leaves exactly what it has written."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef, RunId
+from warrener.files import digests, directory_store
+from warrener.files.directory_store import DigestMismatchError
+from warrener.files.manifest import Entry, Manifest, overlay
+from warrener.files.workspace import Workspace, WorkspacePlan, get_job_dir, open_store
+from warrener.fs.site_layout import SiteLayout
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflows.job_inputs import SourceReader
+
+LARGE_BYTES = 100_000
+SIZES = pytest.mark.parametrize("size", [0, 1_000, LARGE_BYTES])
+
+
+class Jobs:
+    """Runs bash scripts in workspaces of one site."""
+
+    def __init__(self, root: Path) -> None:
+        self.site, self._count = SiteLayout("test", root / "site"), 0
+        self.store = open_store(self.site, "default")
+
+    def start(self, inputs: Sequence[Entry] = (), **plan: Any) -> tuple[Workspace, Path]:
+        self._count += 1
+        ref = AttemptRef(RunId("0" * 16), self._count, 1)
+        workspace = Workspace(self.site, ref, "default")
+        assert workspace.fill(WorkspacePlan(inputs, **plan)) == set()
+        return workspace, get_job_dir(self.site, ref, (entry.path for entry in inputs))
+
+    def run(self, script: str, inputs: Sequence[Entry] = (), **plan: Any) -> list[Entry]:
+        workspace, directory = self.start(inputs, **plan)
+        try:
+            bash(script, directory)
+            return [entry._replace(task=self._count) for entry in workspace.collect().entries]
+        finally:
+            workspace.remove()
+
+    def read_source(self, name: str, path: Path) -> list[Entry]:
+        reader = SourceReader(LocalAccess(trusts_workflows=True), self.store.digests)
+        return [*map(reader.add_digest, reader.list_entries(name, path))]
+
+    def list_missing(self, entries: Sequence[Entry]) -> set[str]:
+        return Workspace(self.site, AttemptRef(RunId("1" * 16), 0, 1), "default").fill(WorkspacePlan(entries))
+
+
+@pytest.fixture
+def jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Jobs:
+    monkeypatch.setattr(directory_store, "MIN_LINKED_BYTES", LARGE_BYTES)
+    monkeypatch.setattr(directory_store, "try_reflink", lambda *_: False)
+    return Jobs(tmp_path)
+
+
+def bash(script: str, directory: Path) -> str:
+    return subprocess.run(["bash", "-euc", script], cwd=directory, check=True, capture_output=True, text=True).stdout
+
+
+def describe(directory: Path) -> str:
+    return bash("find . -mindepth 1 -printf '%p %y %m %l\\n' | sort; find . -type f | sort | xargs -r cksum", directory)
+
+
+STEPS = [
+    "mkdir -p d/empty; yes | head -c $SIZE > d/a; cp d/a b; chmod 750 b; touch -d 2020-01-01 d/a; ln -s d/a link",
+    "cp -r d copy; echo changed >> copy/a; tar cf - b d/a | tar tvf - | cut -c1-10 > types; date -r d/a +%Y > year",
+    "cp -p b twin; mv d/a moved; rm link; sed -i 1d copy/a",
+    "echo more >> b; rm -r d; echo file > d; chmod 600 moved",
+]
+
+
+@SIZES
+def test_jobs_without_outputs_leave_what_bash_leaves_in_one_directory(jobs: Jobs, tmp_path: Path, size: int) -> None:
+    (plain := tmp_path / "plain").mkdir()
+    view = Manifest()
+    for step in (step.replace("$SIZE", str(size)) for step in STEPS):
+        bash(step, plain)
+        outputs = jobs.run(step, [*view.entries.values()], writable=["b"])
+        view = overlay([view, outputs])
+        assert describe(jobs.start([*view.entries.values()])[1]) == describe(plain), step
+
+
+@SIZES
+@pytest.mark.parametrize("write", ["echo x >> in", "cp -p in time; printf x | dd of=in conv=notrunc; touch -r time in"])
+@pytest.mark.parametrize("is_source", [False, True])
+def test_write_to_an_input_fails_and_is_never_served(
+    jobs: Jobs, tmp_path: Path, size: int, write: str, is_source: bool
+) -> None:
+    (source := tmp_path / "in").write_bytes(b"y" * size)
+    inputs = jobs.read_source("in", source) if is_source else jobs.run(f"cp {source} in", outputs=["in"])
+
+    with pytest.raises(TaskFailedError, match="the input in was modified"):
+        jobs.run(f"sleep 0.02; {write}; touch out", inputs, outputs=["out"])
+
+    assert source.read_bytes() == b"y" * size
+    if not is_source and size == LARGE_BYTES:
+        assert jobs.list_missing(inputs) == {inputs[0].key}
+    else:
+        assert (jobs.start(inputs)[1] / "in").read_bytes() == b"y" * size
+
+
+@pytest.mark.parametrize("outputs", [(), ["out"]])
+def test_write_to_a_linked_input_fails_every_job_that_has_it(jobs: Jobs, outputs: list[str]) -> None:
+    inputs = jobs.run(f"head -c {LARGE_BYTES} /dev/urandom > in")
+    (reader, directory), (_, other) = jobs.start(inputs, outputs=outputs), jobs.start(inputs)
+    bash("echo x >> in", other)
+    bash("cp in out", directory)
+    with pytest.raises(TaskFailedError, match="the input in was modified"):
+        reader.collect()
+
+
+@SIZES
+def test_input_that_is_also_an_output_is_a_private_copy(jobs: Jobs, size: int) -> None:
+    first = jobs.run(f"head -c {size} /dev/zero > db", outputs=["db"])
+    (updated,) = jobs.run("echo row >> db", first, outputs=["db"])
+    assert jobs.store.read(updated.key) == bytes(size) + b"row\n"
+    assert jobs.store.read(first[0].key) == bytes(size)
+
+
+@SIZES
+@pytest.mark.parametrize("command", ["ln in out", "ln -s in out", "mv in out"])
+def test_output_that_is_made_from_an_input_by_a_link_is_a_file(jobs: Jobs, size: int, command: str) -> None:
+    inputs = jobs.run(f"head -c {size} /dev/urandom > in")
+    (output,) = jobs.run(command, inputs, outputs=["out"])
+    assert (output.path, output.kind, output.digest) == ("out", "file", inputs[0].digest)
+    assert jobs.list_missing([*inputs, output]) == set()
+
+
+@pytest.mark.parametrize(
+    "command", ["ln -s /etc/passwd out", "mkdir out; ln -s ../../../x out/x", "mkfifo out", "true"]
+)
+def test_unsuitable_output_fails_with_its_name(jobs: Jobs, command: str) -> None:
+    with pytest.raises(TaskFailedError, match="output out"):
+        jobs.run(command, outputs=["out"])
+
+
+def test_equal_contents_keep_their_own_modes_and_times_and_are_not_linked_together(jobs: Jobs) -> None:
+    script = f"head -c {LARGE_BYTES} /dev/zero > a; cp -p a same; cp a old; chmod 755 old; touch -d 2020-01-01 old"
+    directory = jobs.start(jobs.run(script))[1]
+    assert bash("stat -c %a old; date -r old +%Y; stat -c %i * | sort -u | wc -l", directory).split() == [
+        "755",
+        "2020",
+        "3",
+    ]
+
+
+def test_large_source_is_hashed_once_and_copied_once(
+    jobs: Jobs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (source := tmp_path / "in").write_bytes(os.urandom(LARGE_BYTES))
+    reads, read_chunks = list[int](), digests.read_chunks
+
+    def count(descriptor: int) -> Any:
+        reads.append(os.fstat(descriptor).st_size)
+        return read_chunks(descriptor)
+
+    monkeypatch.setattr(digests, "read_chunks", count)
+    monkeypatch.setattr(directory_store, "read_chunks", count)
+    for _ in range(10):
+        jobs.run("wc -c < in > out", jobs.read_source("in", source), outputs=["out"])
+    assert reads.count(LARGE_BYTES) == 2
+    assert source.stat().st_nlink == 1
+
+
+def test_source_that_the_job_cannot_write_is_never_copied(
+    jobs: Jobs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (source := tmp_path / "in").write_bytes(os.urandom(LARGE_BYTES))
+    source.chmod(0o444)
+    access = os.access  # For root, every file is writable.
+    monkeypatch.setattr(os, "access", lambda path, mode: mode != os.W_OK and access(path, mode))
+    assert (jobs.start(jobs.read_source("in", source))[1] / "in").samefile(source)
+    assert [*jobs.store.list_contents()] == []
+
+
+@SIZES
+def test_source_that_changes_after_it_was_hashed_is_not_used(jobs: Jobs, tmp_path: Path, size: int) -> None:
+    (source := tmp_path / "in").write_bytes(b"a" * size)
+    entries = jobs.read_source("in", source)
+    source.write_bytes(b"b" * max(size, 1))
+    with pytest.raises(DigestMismatchError, match="in changed"):
+        jobs.start(entries)
+
+
+@pytest.mark.parametrize("size", [1_000, LARGE_BYTES])
+def test_damaged_content_is_missing(jobs: Jobs, size: int) -> None:
+    (entry,) = jobs.run(f"head -c {size} /dev/urandom > out")
+    bash(
+        f"sleep 0.02; cp -p {entry.key} ../time; chmod u+w {entry.key}; printf xxxx 1<> {entry.key}; touch -r ../time {entry.key}",
+        jobs.store.get_path(entry.key).parent,
+    )
+    assert jobs.list_missing([entry]) == {entry.key}
+    assert jobs.store.find_missing([entry.key]) == {entry.key}
+
+
+@pytest.mark.parametrize("moved", [0, 1, 2])
+def test_collecting_can_be_repeated_after_a_crash(jobs: Jobs, monkeypatch: pytest.MonkeyPatch, moved: int) -> None:
+    workspace, directory = jobs.start(outputs=["*"])
+    bash("echo 1 > a; echo 2 > b; echo 3 > c", directory)
+    adopt, remaining = directory_store.DirectoryStore.adopt, iter(range(moved))
+    with monkeypatch.context() as patch:
+        patch.setattr(directory_store.DirectoryStore, "adopt", lambda *args: (next(remaining), adopt(*args)))
+        with pytest.raises(StopIteration):
+            workspace.collect()
+    assert [jobs.store.read(entry.key) for entry in workspace.collect().entries] == [b"1\n", b"2\n", b"3\n"]
+
+
+def test_purged_directory_is_a_lost_attempt(jobs: Jobs) -> None:
+    workspace, _ = jobs.start(outputs=["out"])
+    bash(f"rm -r {workspace.directory}", jobs.site.root)
+    with pytest.raises(TaskFailedError) as raised:
+        workspace.collect()
+    assert raised.value.cause is FailureCause.LOST
+
+
+def test_deleting_a_temporary_output_leaves_an_equal_file(jobs: Jobs) -> None:
+    kept, temporary = jobs.run("echo x | tee kept temporary", outputs=["kept", "temporary"], temporary=["temporary"])
+    jobs.store.delete([temporary.key])
+    assert jobs.store.read(kept.key) == b"x\n"
+    assert kept.digest == temporary.digest == hashlib.sha256(b"x\n").hexdigest()
