@@ -7,7 +7,8 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
-from warrener.fs.job_files import WaitReporter, expand_glob
+from warrener.files.base import WaitReporter
+from warrener.files.manifest import FileView
 from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import ObjectStoreTransfer
 from warrener.transfers.local_access import LocalAccess
@@ -20,16 +21,13 @@ class UnusableNameError(TaskFailedError):
     """A file that matches a glob has a name that cannot be declared as an input of a job."""
 
 
-def list_glob_items(
-    spec: GlobListingSpec, run_dir: Path | None, access: LocalAccess, placeholder_dir: Path | None = None
-) -> dict[str, Json]:
+def list_glob_items(spec: GlobListingSpec, upstream: FileView | None, access: LocalAccess) -> dict[str, Json]:
     """Return the items of a glob by path, sorted by path. This blocks on disk I/O.
 
     Args:
         spec: The glob, with its templates rendered.
-        run_dir: The run directory, or None to list only the files that exist before the run.
+        upstream: The outputs of the upstream tasks, or None to list only the files that exist before the run.
         access: The paths that this host may read.
-        placeholder_dir: The placeholders of the run's deleted temporary outputs, which match like the files.
 
     Raises:
         TaskFailedError: If nothing matches, if a matching name cannot be used as an item, or if this host may not read
@@ -38,12 +36,10 @@ def list_glob_items(
     """
     pattern = normalize_path(to_star_pattern(spec.pattern))
     paths, places = list[str](), list[str]()
-    if spec.in_run and run_dir is not None and not is_external_path(pattern):
-        paths += expand_glob(run_dir, pattern)
-        paths += expand_glob(placeholder_dir, pattern) if placeholder_dir else ()
-        ignored = {path for other in spec.ignored for path in match_glob(other, paths)}
-        paths = [path for path in paths if path not in ignored]
-        places.append(f"the run directory {run_dir}")
+    if spec.in_run and upstream is not None and not is_external_path(pattern):
+        depth = pattern.count("/") + 1
+        paths += {"/".join(entry.path.split("/")[:depth]) for entry in upstream.select(pattern)}
+        places.append("the outputs of the upstream tasks")
     hint = ""
     if (base := _get_source_directory(spec, access, is_optional=bool(places))) is not None:
         fixed = pattern.partition("*")[0].rpartition("/")[0]
@@ -51,7 +47,7 @@ def list_glob_items(
         sources = match_source_paths(base, pattern)
         for path in sources:
             access.resolve(base / path)
-        paths += sources
+        paths += (path for path in sources if upstream is None or not upstream.is_replaced(path))
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
         hint = suggest_path(base, fixed) if fixed and not sources else ""
     return _build_items(spec, paths, f"in {' or in '.join(places)}{hint}")

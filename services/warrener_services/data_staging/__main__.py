@@ -12,11 +12,11 @@ from functools import partial
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
+from warrener.files.factory import open_site_files
 from warrener.maintenance.storage_cleanup import open_storage_cleaner
 from warrener.runtime.service import run_service
-from warrener.storage.factory import open_stored_runs
 from warrener.transfers.registry import TransferRegistry
-from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker
 from warrener_services.data_staging.executor import StageExecutor
 
 
@@ -24,10 +24,10 @@ async def run(
     settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
 ) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
-    async with TransferRegistry(settings) as transfers, open_stored_runs(settings) as stored_runs:
+    async with TransferRegistry(settings) as transfers, open_site_files(settings, get_site(settings)) as stores:
         transfers.load("file")  # This reports mistakes in WARRENER_STAGE_ROOTS at startup.
-        open_cleaner = partial(open_storage_cleaner, settings) if stored_runs else None
-        executor = StageExecutor(transfers, stored_runs)
+        open_cleaner = partial(open_storage_cleaner, settings) if settings.storage else None
+        executor = StageExecutor(transfers, stores)
         await run_worker(settings, broker, executor, slot_group=slot_group, open_cleaner=open_cleaner)
 
 

@@ -1,4 +1,4 @@
-"""The executor of stage tasks, which copy files into a run directory, out of it, or between two hosts.
+"""The executor of stage tasks, which copy files into a run, out of it, or between two hosts.
 
 It also checks file and URL sensors, with the same access restrictions as staging. A check distinguishes "not there
 yet", which is a result, from "cannot check right now", which is an error.
@@ -9,31 +9,29 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-import os
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import unquote, urlsplit
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
 
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import is_url, normalize_path
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.core.validation_messages import format_name, has_scheme
+from warrener.core.validation_messages import has_scheme
+from warrener.files.delivery import open_delivery
+from warrener.files.manifest import FileView
 from warrener.files.run_files import SiteFiles
 from warrener.fs.project_roots import current_project
-from warrener.fs.remote_files import download_remote_files, has_stores
-from warrener.fs.temporary_files import get_placeholder_dir
-from warrener.fs.threads import run_in_steps, run_in_thread
-from warrener.fs.work_directory import AttemptWorkDirectory
-from warrener.messages.cache import TEMPORARY_FIELD, TemporaryOutputsRequest
+from warrener.fs.threads import run_in_thread
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
@@ -46,29 +44,19 @@ from warrener.transfers.base import (
     TransferSourceFile,
     WritableTransfer,
 )
-from warrener.transfers.confined_paths import open_source
-from warrener.transfers.directory_listing import PLACEHOLDER_NAME, NoMatchError, get_base_dir, join_location
+from warrener.transfers.directory_listing import NoMatchError, get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.temporary_outputs import run_temporary_request
-from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
-from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
-from warrener.workflows.planning.stored_items import read_stored_page
-from warrener.workflows.spec.globs import to_star_pattern
-from warrener.workflows.spec.task_kinds import PublishSpec, StageItemSpec, StageTaskSpec
+from warrener.workflows.planning.map_items import ReadItemFileSpec
+from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
-from warrener_services.data_staging.input_cache import InputCache
-from warrener_services.data_staging.publishing import ObjectStorePublisher, Publisher
-from warrener_services.data_staging.transfers.file import FileUrlTransfer, RunDirectoryTransfer
-from warrener_services.data_staging.transfers.job_host import JobHostTransfer, find_job_host_transfer
-
-if TYPE_CHECKING:
-    from warrener.storage.runs import StoredRuns
+from warrener_services.data_staging.item_readers import list_glob_page, read_file_page
+from warrener_services.data_staging.task_files import TaskDirectoryTransfer, iter_without_links
+from warrener_services.data_staging.transfers.file import FileUrlTransfer
 
 _PROGRESS_INTERVAL_S: Final = 1.0
-_MAX_LOGGED_LEFTOVERS: Final = 1_000
 
 
 class StagingProgressTracker:
@@ -151,17 +139,20 @@ class _StageItemTransfer(NamedTuple):
 
 
 class StageExecutor:
-    """Executes stage tasks, choosing a transfer by URL scheme and using the site's input cache if there is one.
+    """Executes stage tasks, choosing a transfer by URL scheme.
 
-    Repeating a task is safe, because an incoming file atomically replaces an older one.
+    Args:
+        transfers: The worker's transfers.
+        stores: The stores that the worker can reach. The default is that of each attempt's site alone.
     """
 
     kind = TaskKind.STAGE
 
-    def __init__(self, transfers: TransferRegistry, stored_runs: StoredRuns | None = None) -> None:
-        self._stored_runs = stored_runs
+    def __init__(self, transfers: TransferRegistry, stores: SiteFiles | None = None) -> None:
+        self._stores = stores
         self._transfers, self._settings = transfers, transfers.context.settings
         self._http = RestrictedHttpClient(self._settings.stage_hosts)
+        self._download_locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
         current_project.set(request.project)
@@ -174,120 +165,79 @@ class StageExecutor:
             from warrener.workflows.spec.confinement import check_access
 
             check_access(await run_in_thread(LocalAccess.from_settings, self._settings))
-        site, dispatch = assignment.site, assignment.dispatch
-        if FILES_FIELD in dispatch.body:
-            return (
-                await SiteFiles(site)
-                .open(dispatch.project)
-                .handle(FilesRequest.model_validate(dispatch.body[FILES_FIELD]))
-            )
-        if self._stored_runs is not None:
-            try:
-                return await self._execute_stored(assignment, self._stored_runs)
-            finally:
-                await self._stored_runs.remove_checkout(dispatch.ref)
-        assignment.failure_note = site.get_removal_hint(dispatch.run)
-        directory = site.get_run_dir(dispatch.run, dispatch.project)
-        return await self._execute_in(assignment, directory, get_placeholder_dir(site.work_dir, dispatch.run))
+        dispatch, stores = assignment.dispatch, self._stores or SiteFiles(assignment.site)
+        run_site = dispatch.run_site.name if dispatch.run_site else ""
+        files = stores.open(dispatch.project, partial(_report_wait, assignment), run_site=run_site)
+        run = TaskDirectoryTransfer(assignment, files)
+        try:
+            if FILES_FIELD in dispatch.body:
+                return await files.handle(FilesRequest.model_validate(dispatch.body[FILES_FIELD]))
+            return await self._execute(assignment, run)
+        except OSError as error:
+            raise TaskFailedError(FailureCause.STAGE, f"cannot access the run's files: {error}") from error
+        finally:
+            await run_in_thread(run.remove_outgoing)
 
-    async def _execute_stored(self, assignment: AssignedAttempt, runs: StoredRuns) -> Json:
-        """Execute a task whose run keeps its files in storage, in a checkout with the files that it reads."""
-        body, report_wait = assignment.dispatch.body, partial(_report_wait, assignment)
-        # Publishing nothing from a run whose files are gone would look like a success.
-        checkout = await runs.start_checkout(assignment.dispatch, report_wait, create=not body.get("publish"))
-        if TEMPORARY_FIELD in body:
-            return await checkout.handle_temporary(TemporaryOutputsRequest.model_validate(body[TEMPORARY_FIELD]))
-        await checkout.add(_list_read_paths(assignment), download="glob" not in body)
-        output = await self._execute_in(assignment, checkout.run_dir, checkout.placeholder_dir)
-        await checkout.commit_staged()
-        # Each later task has the run directory at another path.
-        return output | {"directory": "."} if output.get("directory") == str(checkout.run_dir) else output
-
-    async def _execute_in(self, assignment: AssignedAttempt, directory: Path, deleted: Path) -> Json:
-        """Execute a task, given its run directory and the directory of the run's placeholders."""
-        site, dispatch = assignment.site, assignment.dispatch
-        run = RunDirectoryTransfer(site, directory)
-        if "glob" in dispatch.body:
-            access = LocalAccess.from_settings(self._settings)
-            listing = assignment.parse_spec(ReadItemFileSpec)
-            assert listing.glob is not None
-            if found := await (
-                retry_while_unavailable(
-                    partial(list_url_glob_items, listing.glob, self._transfers.get_object_store(listing.glob.pattern)),
-                    partial(_report_wait, assignment),
-                )
-                if is_url(listing.glob.pattern)
-                else list_remote_glob_items(listing.glob, site, partial(_report_wait, assignment))
-            ):
-                return get_glob_page(found, listing.cursor).model_dump()
-            return await asyncio.to_thread(_list_items_page, listing, directory, access, deleted)
-        if TEMPORARY_FIELD in dispatch.body:
-            return await run_in_thread(run_temporary_request, site, dispatch)
-        if "read" in dispatch.body:
-            await download_remote_files(site, directory, [dispatch.body["read"]], partial(_report_wait, assignment))
-            return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemFileSpec), run)
+    async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
+        dispatch, report_wait = assignment.dispatch, partial(_report_wait, assignment)
+        load_upstream = partial(run.files.load, dispatch.layers)
+        if {"glob", "read"} & dispatch.body.keys():
+            listing, upstream = assignment.parse_spec(ReadItemFileSpec), await load_upstream()
+            if listing.glob is None:
+                return (await read_file_page(listing, upstream, run)).model_dump()
+            return (await list_glob_page(listing, upstream, self._transfers, assignment.site, report_wait)).model_dump()
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
-            await download_remote_files(site, directory, spec.publish.files, partial(_report_wait, assignment))
-            return await (
-                retry_while_unavailable(
-                    partial(self._publish_objects, spec.publish, run, assignment), partial(_report_wait, assignment)
-                )
-                if is_url(spec.publish.to)
-                else self._publish(spec, directory, assignment)
-            )
+            return await self._publish(spec, await load_upstream(), run, assignment)
         items = spec.items
-        copies = [self._plan_copy(item, run, spec) for item in items]
+        upstream = FileView() if all(has_scheme(item.source) for item in items) else await load_upstream()
+        copies = [await self._plan_copy(item, spec, upstream, run) for item in items]
         destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
         _check_distinct(items, destinations)
-        if has_stores(site) and self._stored_runs is None:
-            copies = [await _prepare_remote_files(copy, run, assignment) for copy in copies]
         transferred = await self._copy_when_logged_in(copies, run, assignment)
         _check_nothing_overwritten(items, destinations, transferred)
-        work_dir = AttemptWorkDirectory(site.work_dir, dispatch.ref)
-        await asyncio.to_thread(
-            lambda: work_dir.record_staged(_list_incoming_paths(items, transferred), directory, dispatch.iteration)
-        )
+        await run_in_thread(run.add_outputs, _iter_incoming_files(items, transferred))
+        await run.commit(normalize_path(item.to) for item in items if item.is_incoming and item.is_directory)
         return _build_output(
-            [_describe_file(item, file) for item, files in zip(items, transferred, strict=True) for file in files],
-            directory,
+            [_describe_file(item, file) for item, files in zip(items, transferred, strict=True) for file in files]
         )
 
-    async def _publish(self, spec: StageTaskSpec, run_dir: Path, assignment: AssignedAttempt) -> Json:
+    async def _publish(
+        self, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer, assignment: AssignedAttempt
+    ) -> Json:
         access = await run_in_thread(LocalAccess.from_settings, self._settings)
-        publisher = await run_in_thread(Publisher, spec, run_dir, access, assignment.ref)
-        try:
-            await run_in_steps(publisher.prepare())
-            await run_in_thread(publisher.commit)
-        except OSError as error:
-            message = f"cannot publish to {publisher.destination}: {error}"
-            if isinstance(error, PermissionError):
-                message += f"; give the worker's Unix user (UID {os.geteuid()}) write access to it and to its parent"
-            raise TaskFailedError(FailureCause.STAGE, message) from error
-        finally:
-            await run_in_thread(publisher.discard)
-        return _report_published(publisher, await run_in_thread(publisher.list_leftovers), assignment)
+        assert spec.publish is not None
+        to = spec.publish.to
+        base = Path("/") if to[0] == "/" else access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+        destination = access.resolve(base / to, writing=True)
+        entries = [*upstream.select_with_targets(spec.publish.files)]
+        await run.files.fetch(entries)
 
-    async def _publish_objects(self, spec: PublishSpec, run: RunDirectoryTransfer, assignment: AssignedAttempt) -> Json:
-        publisher = await run_in_thread(ObjectStorePublisher, spec, run, self._transfers.get_object_store(spec.to))
-        progress = StagingProgressTracker(assignment, 1)
-        try:
-            await publisher.upload(progress.observe)
-        except OSError as error:
-            raise TaskFailedError(FailureCause.STAGE, f"cannot publish to {publisher.destination}: {error}") from error
-        progress.finish()
-        return _report_published(publisher, await publisher.list_leftovers(), assignment)
+        def deliver() -> None:
+            with open_delivery(destination, run.files.local) as delivery:
+                delivery.place(entries)
 
-    def _plan_copy(self, item: StageItemSpec, run: RunDirectoryTransfer, spec: StageTaskSpec) -> _StageItemTransfer:
-        reader, writer = (
-            _get_transfer(self._transfers, location, spec).for_run(run.directory) if has_scheme(location) else run
-            for location in (item.source, item.to)
-        )
+        await run_in_thread(deliver)
+        files = [{"path": entry.path, "size_bytes": entry.size_bytes} for entry in entries if entry.kind == "file"]
+        return _build_output(files, directory=str(destination))
+
+    async def _plan_copy(
+        self, item: StageItemSpec, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer
+    ) -> _StageItemTransfer:
+        writer = _get_transfer(self._transfers, item.to, spec) if has_scheme(item.to) else run
         assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
-        return _StageItemTransfer(item, reader, writer)
+        if has_scheme(item.source):
+            return _StageItemTransfer(item, _get_transfer(self._transfers, item.source, spec), writer)
+        if not (entries := await run_in_thread(lambda: [*iter_without_links(upstream, normalize_path(item.source))])):
+            raise TaskFailedError(
+                FailureCause.STAGE,
+                f"cannot stage {item.source}: it is not among the outputs of this task's upstream tasks; add the task "
+                f"that writes it to needs, or write file:{item.source} for a file in the workflow's directory",
+            )
+        return _StageItemTransfer(item, await run.check_out(entries), writer)
 
     async def _copy_when_logged_in(
-        self, copies: Sequence[_StageItemTransfer], run: RunDirectoryTransfer, assignment: AssignedAttempt
+        self, copies: Sequence[_StageItemTransfer], run: TaskDirectoryTransfer, assignment: AssignedAttempt
     ) -> Sequence[Sequence[TransferredFile]]:
         """Copy all items. If an SSH host needs a login, a single user's server waits for it, and a shared one fails."""
         hosts = self._transfers.context.ssh
@@ -303,7 +253,7 @@ class StageExecutor:
             assignment.progress = AttemptProgressSample(None, "", time.monotonic())
 
     async def _copy_all(
-        self, copies: Sequence[_StageItemTransfer], run: RunDirectoryTransfer, assignment: AssignedAttempt
+        self, copies: Sequence[_StageItemTransfer], run: TaskDirectoryTransfer, assignment: AssignedAttempt
     ) -> Sequence[Sequence[TransferredFile]]:
         """Copy all items concurrently. The first failure cancels the other copies and is raised."""
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_ITEMS)
@@ -331,81 +281,31 @@ class StageExecutor:
     async def _copy_file(
         self,
         copy: _StageItemTransfer,
-        run: RunDirectoryTransfer,
+        run: TaskDirectoryTransfer,
         assignment: AssignedAttempt,
         progress: StagingProgressTracker,
     ) -> TransferredFile:
-        (item, reader, writer), cache_bytes = copy, self._settings.input_cache_size
-        is_on_host = isinstance(writer, JobHostTransfer) and writer.destination is not None
-        if (
-            not is_on_host
-            and cache_bytes is not None
-            and item.sha256 is not None
-            and item.is_incoming
-            and reader.is_remote
-        ):
-            return await InputCache(assignment.site, assignment.dispatch.project, cache_bytes).fetch(
-                reader, item.source, run.resolve(item.to), sha256=item.sha256, observer=progress.observe_single_file
-            )
-        async with reader.open(item.source) as source:
+        item, reader, writer = copy
+
+        async def store(source: TransferSourceFile) -> TransferredFile:
             expected = replace(source, sha256=item.sha256 or source.sha256)
-            if is_on_host and isinstance(reader, DirectoryCapableTransfer):
-                base = get_base_dir(item.source)
-                (found,) = await reader.compute_checksums(base, [unquote(item.source.removeprefix(base))])
-                # A digest from the workflow does not prove that the staging account can read this content.
-                is_proven = found is not None and expected.sha256 in (None, found)
-                expected = replace(expected, sha256=found) if is_proven else replace(expected, remote_location=None)
             return await writer.store(progress.observe_single_file(expected), item.to)
 
-
-def _report_published(
-    publisher: Publisher | ObjectStorePublisher, leftovers: Sequence[str], assignment: AssignedAttempt
-) -> Json:
-    """Log what has been published, and return the task's output."""
-    for entry in publisher.unmatched:
-        assignment.log("stderr", f"this run has produced no file for {entry}\n")
-    changed = sum(file.is_changed for file in publisher.files)
-    unchanged = len(publisher.files) - changed
-    assignment.log("stdout", f"published to {publisher.destination}: {changed:,} new, {unchanged:,} unchanged\n")
-    files = [{"path": file.name, "size_bytes": file.size_bytes} for file in publisher.files]
-    output = _build_output(files, publisher.destination)
-    if leftovers:
-        names = [os.fsencode(name).decode("utf-8", "replace") for name in leftovers[:_MAX_LOGGED_LEFTOVERS]]
-        assignment.log("stdout", "".join(f"not from this run: {name}\n" for name in names))
-        output |= {"leftovers": [name[:200] for name in names[:5]], "leftover_count": len(leftovers)}
-    return output
-
-
-def _list_read_paths(assignment: AssignedAttempt) -> Sequence[str]:
-    """Return the paths and patterns that a task may read in its run directory."""
-    if {"glob", "read"} & assignment.dispatch.body.keys():
-        listing = assignment.parse_spec(ReadItemFileSpec)
-        return [to_star_pattern(listing.glob.pattern) if listing.glob else listing.read or ""]
-    spec = assignment.parse_spec(StageTaskSpec)
-    return spec.publish.files if spec.publish else [item.source for item in spec.items if not has_scheme(item.source)]
+        if item.sha256 is None or not item.is_incoming or not reader.is_remote:
+            async with reader.open(item.source) as source:
+                return await store(source)
+        # The source is opened even if the store has its content, so that a location can still deny access.
+        name, lock = normalize_path(item.to), (assignment.dispatch.project, item.sha256)
+        async with self._download_locks.setdefault(lock, asyncio.Lock()), reader.open(item.source) as source:
+            if not await run_in_thread(run.add_stored_output, name, item.sha256, source):
+                await store(source)
+                await run_in_thread(run.add_outputs, [(name, item.sha256)])
+        return TransferredFile(name, run.outputs[name].size_bytes, item.sha256)
 
 
 def _report_wait(assignment: AssignedAttempt, reason: str) -> None:
     message = shorten_reason(reason)
     assignment.progress = AttemptProgressSample(None, message, time.monotonic(), is_waiting=bool(reason))
-
-
-async def _prepare_remote_files(
-    copy: _StageItemTransfer, run: RunDirectoryTransfer, assignment: AssignedAttempt
-) -> _StageItemTransfer:
-    """Make a copy take place on the job host if possible, and otherwise download the run's files that it reads."""
-    (item, reader, writer), run_dir, report_wait = copy, run.directory.path, partial(_report_wait, assignment)
-    if run in (reader, writer):
-        url = item.to if reader is run else item.source
-        if on_host := await run_in_thread(find_job_host_transfer, assignment.site, run_dir, url, report_wait):
-            return copy._replace(reader=on_host) if reader is run else copy._replace(writer=on_host)
-    if isinstance(reader, RunDirectoryTransfer | FileUrlTransfer):
-        is_whole = item.source.endswith("/")
-        path = (await run_in_thread(reader.resolve, item.source + PLACEHOLDER_NAME if is_whole else item.source)).path
-        if path.is_relative_to(run_dir):
-            name = str((path.parent if is_whole else path).relative_to(run_dir))
-            await download_remote_files(assignment.site, run_dir, [name], report_wait)
-    return copy
 
 
 def _get_transfer(transfers: TransferRegistry, url: str, request: StageTaskSpec | SensorCheck) -> Transfer:
@@ -417,7 +317,7 @@ def _get_transfer(transfers: TransferRegistry, url: str, request: StageTaskSpec 
 
 
 async def _copy_directory(
-    copy: _StageItemTransfer, run: RunDirectoryTransfer, progress: StagingProgressTracker
+    copy: _StageItemTransfer, run: TaskDirectoryTransfer, progress: StagingProgressTracker
 ) -> Sequence[TransferredFile]:
     item, reader, writer = copy
     assert isinstance(reader, DirectoryCapableTransfer)
@@ -431,31 +331,6 @@ async def _copy_directory(
         expect=progress.expect,
         observer=progress.observe,
     )
-
-
-def _list_items_page(spec: ReadItemFileSpec, run_dir: Path, access: LocalAccess, placeholder_dir: Path) -> Json:
-    """List the next batch of items for a `for_each` task with a glob."""
-    assert spec.glob is not None
-    try:
-        return get_glob_page(list_glob_items(spec.glob, run_dir, access, placeholder_dir), spec.cursor).model_dump()
-    except OSError as error:
-        raise TaskFailedError(FailureCause.ERROR, f"cannot list {spec.glob.pattern}: {error}") from error
-
-
-def _read_items_page(spec: ReadItemFileSpec, run: RunDirectoryTransfer) -> Json:
-    """Read the next batch of items for a `for_each` task from the file that lists them."""
-    assert spec.read is not None
-    try:
-        with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
-            if spec.inline_bytes is not None:
-                return read_stored_page(file, spec, run.directory.path).model_dump()
-            return read_item_page(file, spec.cursor, is_json=spec.is_json).model_dump()
-    except OSError as error:
-        writer = "the made_by task" if spec.inline_bytes is None else "the function that returned the list"
-        hint = f"{writer} must write this file to {run.directory}"
-        raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error.strerror}; {hint}") from error
-    except ValueError as error:
-        raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error}") from error
 
 
 def _redact(location: str, transfer: Transfer) -> str:
@@ -486,14 +361,12 @@ def _check_nothing_overwritten(
                 raise _build_collision_error(join_location(item.to, file.path) if item.is_directory else item.to)
 
 
-def _list_incoming_paths(items: Sequence[StageItemSpec], transferred: Sequence[Sequence[TransferredFile]]) -> list[str]:
-    paths = (
-        normalize_path(f"{item.to}{file.path}" if item.is_directory else item.to)
-        for item, files in zip(items, transferred, strict=True)
-        if item.is_incoming
-        for file in files
-    )
-    return [*dict.fromkeys(paths)]
+def _iter_incoming_files(
+    items: Sequence[StageItemSpec], transferred: Sequence[Sequence[TransferredFile]]
+) -> Iterator[tuple[str, str]]:
+    for item, files in zip(items, transferred, strict=True):
+        for file in files if item.is_incoming else ():
+            yield normalize_path(f"{item.to}{file.path}" if item.is_directory else item.to), file.sha256
 
 
 def _build_collision_error(location: str) -> TaskFailedError:
@@ -507,16 +380,16 @@ def _describe_file(item: StageItemSpec, file: TransferredFile) -> Json:
     return {"path" if item.is_incoming else "url": location, "size_bytes": file.size_bytes, "sha256": file.sha256}
 
 
-def _build_output(transferred: Sequence[Json], directory: Path | str) -> Json:
+def _build_output(transferred: Sequence[Json], **fields: Json) -> Json:
     """Return the task's output. If the list of files is too long, it is truncated and the rest is only counted."""
     files: list[Json] = []
-    remaining_bytes = MAX_OUTPUT_BYTES - 8192
+    remaining_bytes = MAX_OUTPUT_BYTES - 8192 - len(json.dumps(fields))
     for file in transferred:
         remaining_bytes -= len(json.dumps(file)) + 2
         if remaining_bytes < 0:
-            return {"files": files, "omitted": len(transferred) - len(files), "directory": str(directory)}
+            return {"files": files, "omitted": len(transferred) - len(files), **fields}
         files.append(file)
-    return {"files": files, "directory": str(directory)}
+    return {"files": files, **fields}
 
 
 async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult:

@@ -1,0 +1,145 @@
+"""The run's end of a stage task's transfers, which is a directory between them and the store.
+
+Outgoing files are placed there first, and incoming files move from there into the store. The attempts of a task share
+the directory until one succeeds, so that a retry resumes an interrupted download.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import normalize_path
+from warrener.files.base import MissingContentError
+from warrener.files.manifest import Entry, FileView, iter_parents, overlay
+from warrener.files.run_files import RunFiles
+from warrener.fs.threads import raise_if_cancelled, run_in_thread
+from warrener.messages.files import TaskFiles
+from warrener.transfers.base import TransferSourceFile
+from warrener.transfers.confined_paths import ConfinedPath, open_source
+from warrener.worker.executor import AssignedAttempt
+from warrener_services.data_staging.transfers.file import LocalTransfer
+
+_MAX_LINK_DEPTH = 40
+
+
+class TaskDirectoryTransfer(LocalTransfer):
+    """Reads the outputs of a task's upstream tasks, and writes its own. Locations are their relative paths."""
+
+    def __init__(self, assignment: AssignedAttempt, files: RunFiles) -> None:
+        site, dispatch = assignment.site, assignment.dispatch
+        self._assignment, self.files = assignment, files
+        path = site.get_run_dir(dispatch.run, dispatch.project) / ".staging" / str(dispatch.n)
+        self.directory = ConfinedPath(site.runs_dir, path.relative_to(site.runs_dir).parts)
+        self._outgoing = site.get_attempt_work_dir(dispatch.ref)
+        self.outputs: dict[str, Entry] = {}
+        """The incoming files that are in the store already."""
+
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - all files are writable
+        return self.directory.join(location)
+
+    def normalize_destination(self, location: str) -> str:
+        return normalize_path(location)
+
+    async def check_out(self, entries: Sequence[Entry]) -> StoredFileTransfer:
+        """Return a transfer that reads files and directories of the run. Raises `MissingContentError` and `OSError`."""
+        await self.files.fetch(entries)
+
+        def place() -> None:
+            for entry in entries:
+                raise_if_cancelled()
+                path = self._outgoing / entry.path
+                (path if entry.kind == "directory" else path.parent).mkdir(0o700, parents=True, exist_ok=True)
+                try:
+                    if entry.kind == "file" and not path.exists():
+                        self.files.local.check_out(entry, path, may_link=True)
+                except FileNotFoundError:
+                    raise MissingContentError(entry.path, [entry.task]) from None
+
+        await run_in_thread(place)
+        return StoredFileTransfer(self._outgoing)
+
+    def add_outputs(self, digests: Iterable[tuple[str, str]]) -> None:
+        """Move files that have arrived into the store, given their paths and digests. This blocks on disk I/O."""
+        for name, digest in digests:
+            raise_if_cancelled()
+            if name not in self.outputs:
+                os.close(open_source(file := self.resolve(name)))  # This rejects symbolic links.
+                stats = file.path.lstat()
+                self.files.local.adopt(digest, file.path)
+                self.outputs[name] = Entry(
+                    name, "file", stats.st_mode & 0o777, stats.st_mtime_ns, stats.st_size, digest
+                )
+
+    def add_stored_output(self, name: str, digest: str, source: TransferSourceFile) -> bool:
+        """Add an output with a source's metadata if the store has its content, and return whether so. This blocks."""
+        with suppress(FileNotFoundError), self.files.local.open(digest) as descriptor:
+            mtime_ns = time.time_ns() if source.mtime_s is None else source.mtime_s * 10**9
+            mode = source.mode & ~_get_umask()
+            self.outputs[name] = Entry(name, "file", mode, mtime_ns, os.fstat(descriptor).st_size, digest)
+        return name in self.outputs
+
+    async def commit(self, directories: Iterable[str] = ()) -> None:
+        """Make the `outputs`, and some directories that may be empty, the outputs of the attempt."""
+        entries = [*self.outputs.values()]
+        await run_in_thread(self.files.local.sync, [entry.key for entry in entries])
+        time_ns = max((entry.mtime_ns for entry in entries), default=0)
+        created = [Entry(name, "directory", 0o755, time_ns) for name in directories if name not in ("", ".")]
+        outputs = overlay([created, await self.files.share(entries)]).validate()
+        if outputs := await self.files.add_iteration(outputs, self._assignment.dispatch):
+            self._assignment.files = TaskFiles(await self.files.save(outputs), outputs.content_digest)
+        await run_in_thread(shutil.rmtree, self.directory.path, ignore_errors=True)
+        with suppress(OSError):
+            await run_in_thread(self.directory.path.parent.rmdir)
+
+    def remove_outgoing(self) -> None:
+        """Remove the files of `check_out`. This blocks on disk I/O."""
+        for path in self._outgoing.rglob("*"):
+            self.files.local.unlink(path)
+        shutil.rmtree(self._outgoing, ignore_errors=True)
+
+
+class StoredFileTransfer(LocalTransfer):
+    """Reads the files that `TaskDirectoryTransfer.check_out` has placed in a directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = ConfinedPath(directory.parent, (directory.name,))
+
+    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - it is only read
+        return self._directory.join(location)
+
+    def normalize_destination(self, location: str) -> str:
+        return normalize_path(location)
+
+
+def _get_umask() -> int:
+    """Return the process's umask. `os.umask` would change it for a moment, while other threads create files."""
+    with suppress(OSError, IndexError):
+        return int(Path("/proc/self/status").read_text().split("Umask:")[1].split()[0], 8)
+    return 0o022
+
+
+def iter_without_links(view: FileView, pattern: str, depth: int = 0) -> Iterator[Entry]:
+    """Yield the files and directories that a pattern selects, with each symbolic link replaced by its target."""
+    if depth > _MAX_LINK_DEPTH:
+        raise TaskFailedError(FailureCause.REJECTED, f"the symbolic link to {pattern} is part of a cycle; remove it")
+    entries = view.select(pattern)
+    if not entries and "*" not in pattern:
+        parents = (entry for parent in iter_parents(pattern) for entry in view.select(parent)[:1])
+        entries = [
+            Entry(pattern, "link", target=os.path.relpath(path, os.path.dirname(pattern)))  # noqa: PTH120
+            for link in parents
+            if link.kind == "link" and pattern.startswith(f"{link.path}/")
+            for path in [link.resolved_target + pattern.removeprefix(link.path)]
+        ]
+    for entry in entries:
+        if entry.kind != "link":
+            yield entry
+        elif (target := entry.resolved_target) not in iter_parents(entry.path):
+            found = iter_without_links(view, target, depth + 1)
+            yield from (inner._replace(path=entry.path + inner.path.removeprefix(target)) for inner in found)
