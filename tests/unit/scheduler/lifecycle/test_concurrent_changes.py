@@ -15,7 +15,9 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.db.rows.runs import RunFilter
 from warrener.messages.reports import AttemptOutcome
+from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 
 TOP: dict[str, Any] = {"params": {"x": "old"}, "workflows": {"inner": {"tasks": {"first": call()}}}}
@@ -200,3 +202,19 @@ def test_item_with_false_condition_is_skipped_again_on_rerun(
     run = start(harness, {"m": call(for_each=[1], when="item > 1")})
     assert not send_command(harness, run, "rerun", tasks=["m[0]"])
     assert (harness.get_states(run)["m[0]"], harness.dispatches) == (TaskState.SKIPPED, [])
+
+
+def test_replaced_items_are_not_shown_counted_or_found(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    run = start(harness, {"list": call(), "m": call(for_each="{{ tasks.list.output }}")})
+    finish_call(harness, call_worker, "list", output=[1, 2, 3])
+    for n in range(3):
+        finish_call(harness, call_worker, f"m[{n}]", code=n % 2, output={"old": 1})
+    assert not send_command(harness, run, "rerun", tasks=["list"])
+    finish_call(harness, call_worker, "list", output=[4, 5])
+    for n in range(2):
+        finish_call(harness, call_worker, f"m[{n}]")
+    shown = harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run)))
+    assert (shown.state, shown.counts.keys(), shown.omitted) == ("succeeded", {"succeeded"}, 0)
+    assert harness.transact(lambda tx: tx.tasks.get_numbers_by_name(run, ["m[1]", "m[2]"])) == {"m[1]": 6}
+    assert not harness.transact(lambda tx: tx.runs.search(RunFilter(outputs=(("old", "1"),))))[0]
+    harness.check_invariants()
