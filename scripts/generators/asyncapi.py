@@ -15,7 +15,6 @@ from warrener.broker import topology as messages_topology
 from warrener.broker.base import QueueDeclaration
 from warrener.broker.rabbitmq import topology
 from warrener.messages.base import MessageBody
-from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.control import (
     AutoscalerStatus,
     MembershipUpdate,
@@ -28,7 +27,7 @@ from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, S
 from warrener.messages.events import AlertMessage, StateChangeEventBatch
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, QueueRequest, QueuesDeclared
 from warrener.messages.reports import ClaimBatch, FullLogPage, FullLogRequest, LogBatch, ReportBatch
-from warrener.messages.run_files import RunFilePage, RunFileRequest
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
 
@@ -107,7 +106,7 @@ _ROUTES = (
         "reply.{token}",
         messages_topology.get_reply_queue("{who}", "{token}", "{pool}"),
         "worker",
-        (FullLogPage, RunFilePage, CacheProbeResponse, SensorCheckResponse),
+        (FullLogPage, RunFileResponse, SensorCheckResponse),
         "A worker's response to a request in its inbox.",
     ),
     _Route(
@@ -125,7 +124,7 @@ _ROUTES = (
         "worker.{worker}",
         _INBOX,
         "gateway",
-        (FullLogRequest, RunFileRequest, CacheProbeRequest),
+        (FullLogRequest, RunFileRequest),
         "A gateway asks one worker for a job's full log or a run's file, or about files for a dry run.",
     ),
     _Route(

@@ -1,4 +1,4 @@
-"""REST models for reading the files of a run directory, and outputs that are too large for one response."""
+"""REST models for reading the files of a run, and outputs that are too large for one response."""
 
 from __future__ import annotations
 
@@ -10,34 +10,49 @@ from warrener.api.base import ResponseModel
 
 
 class DirectoryEntryView(ResponseModel):
-    """An entry of a directory in a run directory."""
+    """An entry of a directory among a run's files."""
 
     name: str
     type: Literal["file", "directory", "other"] = Field(
-        description="`other` cannot be downloaded. It is a symbolic link or a special file, or its name has control "
+        description="`other` cannot be downloaded. It is a link that leads to no file, or its name has control "
         "characters or is not UTF-8."
     )
     size_bytes: int = Field(default=0, description="The size of a file.")
 
 
 class RunFilePageView(ResponseModel):
-    """One page of a file, or of a directory listing, in a run directory."""
+    """One page of a file, or of a directory listing, among a run's files."""
 
     content: str = Field(default="", description="The bytes of a file, in Base64.")
     entries: list[DirectoryEntryView] | None = Field(
         default=None, description="The entries of a directory, sorted by name. It is null for a file."
     )
     size_bytes: int = Field(default=0, description="The size of the whole file.")
-    version: str = Field(default="", description="Changes when the file is modified or replaced.")
+    digest: str = Field(default="", description="The SHA-256 digest of the whole file.")
     next: int | None = Field(default=None, description="The `start` of the next page, or null on the last page.")
     is_pending: bool = Field(
         default=False,
         description="Whether the file is still being downloaded from a remote target. If so, the page is empty, and "
         "the request must be repeated.",
     )
-    local_path: str | None = Field(
-        default=None, description="The absolute path, if the file is on the gateway's own host."
-    )
+    local_path: str = Field(default="", description="The absolute path of a file's stored content at the run's site.")
+
+
+class AbsentFilesView(ResponseModel):
+    """Files of a run that its directory does not show."""
+
+    count: int = 0
+    size_bytes: int = 0
+    paths: list[str] = Field(default=[], description="The first few of their paths.")
+
+
+class RunDirectoryView(ResponseModel):
+    """The directory that shows a run's files at its site. No task reads it."""
+
+    path: str | None = Field(default=None, description="The absolute path. It is null if the run has no files.")
+    remote: AbsentFilesView = Field(default=AbsentFilesView(), description="The files on a target or in a bucket.")
+    lost: AbsentFilesView = Field(default=AbsentFilesView(), description="The files that are no longer stored.")
+    is_pending: bool = Field(default=False, description="Whether the request must be repeated.")
 
 
 class JsonTextPage(ResponseModel):

@@ -84,10 +84,10 @@ class GatewayConnection(ABC):
             await self.sleep(delay_s)
 
     async def _pass_env(self, request: HttpRequest, content: bytes) -> bytes:
-        """Pass this process's environment to a local server if the request sets runs to work. Return the body."""
+        """Pass this process's environment to a local server if the request starts or predicts runs. Return the body."""
         if self._session is None or self._has_fleet_gateway or self._is_closed:
             return content
-        if (request.method, request.path) == ("POST", "/runs"):
+        if request.method == "POST" and request.path in ("/runs", "/dry-runs"):
             if env_id := await self.run_blocking(self._session.share_env):
                 return b'{"env_id":"%s",%s' % (env_id.encode(), content[1:])
         elif runs := request.affected_runs:

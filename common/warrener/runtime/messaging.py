@@ -28,7 +28,6 @@ from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, Un
 from warrener.core.ids import new_token
 from warrener.core.pools import DEFAULT_POOL, get_worker_pool, parse_pool_user
 from warrener.messages.base import MessageBody, decode, encode
-from warrener.messages.cache import CacheProbeRequest
 from warrener.messages.events import AlertMessage
 from warrener.messages.reports import FullLogRequest
 from warrener.messages.run_files import RunFileRequest
@@ -113,7 +112,7 @@ async def request_reply(
     broker: Broker,
     requester: str,
     worker: str,
-    request: FullLogRequest | RunFileRequest | CacheProbeRequest | SensorCheckRequest,
+    request: FullLogRequest | RunFileRequest | SensorCheckRequest,
     reply_type: type[B],
     *,
     pools: PoolDirectory,

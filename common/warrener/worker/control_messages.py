@@ -1,4 +1,4 @@
-"""Handles control messages: heartbeat, log, file and cache requests, sensor checks and duplicate-name notices."""
+"""Handles control messages: heartbeat, log and file requests, sensor checks and duplicate-name notices."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import structlog
 
 from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import FailureCause, ForgedMessageError, InvalidMessageError, TaskFailedError, describe_error
-from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import DuplicateWorkerNotice
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage, FullLogRequest
@@ -24,17 +23,14 @@ from warrener.messages.sensors import (
 )
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.messaging import decode_deliveries
-from warrener.worker.executor import CacheProbingExecutor, LogRetainingExecutor, SensorExecutor, TaskExecutor
+from warrener.worker.executor import LogRetainingExecutor, SensorExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.protocol.heartbeats import HeartbeatSender
 
 MAX_CONCURRENT_LOG_REQUESTS = 4
 """The maximum number of requests for full logs that are handled concurrently."""
-_MAX_CONCURRENT_FILE_REQUESTS = 16
+_MAX_CONCURRENT_FILE_REQUESTS = 64
 _MAX_CONCURRENT_SENSOR_CHECKS = 64
-_MAX_CACHE_PROBES = 16
-PROBE_REPLY_INTERVAL_S = 3.0
-"""How long a request for a cache probe waits before the worker replies that the result is still pending."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -57,7 +53,6 @@ class ControlMessageHandler:
         self._heartbeats, self._heartbeat_request_callback = heartbeats, on_heartbeat_request
         self._active_log_requests, self._active_file_requests, self._active_sensor_checks = 0, 0, 0
         self._handled_tokens = deque[str](maxlen=1_000)
-        self._cache_probes: dict[str, asyncio.Future[CacheProbeResponse]] = {}
         self.duplicate_name_error = ""
         """The error with which this worker must exit because another worker has the same name, or an empty string."""
 
@@ -68,8 +63,6 @@ class ControlMessageHandler:
                 self._schedule_log_reply(delivery)
             elif delivery.kind == RunFileRequest.KIND:
                 self._schedule_file_reply(delivery)
-            elif delivery.kind == CacheProbeRequest.KIND:
-                self._schedule_cache_probes(delivery)
             elif delivery.kind == SensorCheckRequest.KIND:
                 self._schedule_sensor_checks(delivery)
             elif delivery.kind == DuplicateWorkerNotice.KIND:
@@ -132,55 +125,21 @@ class ControlMessageHandler:
     def _schedule_file_reply(self, delivery: BrokerDelivery) -> None:
         for request in decode_deliveries([delivery], RunFileRequest):
             is_accepted = (
-                request.worker == self._instance.identity.name
+                request.to == self._instance.identity.name
                 and self._active_file_requests < _MAX_CONCURRENT_FILE_REQUESTS
             )
             if is_accepted and isinstance(self._executor, LogRetainingExecutor):
                 self._active_file_requests += 1
-                self._instance.spawn(self._send_file_page(self._executor, request))
+                self._instance.spawn(self._send_file_response(self._executor, request))
 
-    async def _send_file_page(self, executor: LogRetainingExecutor, request: RunFileRequest) -> None:
+    async def _send_file_response(self, executor: LogRetainingExecutor, request: RunFileRequest) -> None:
         try:
-            page = await executor.read_run_file(request)
+            page = await executor.answer_file_request(request)
             await self._instance.publisher.send_control(f"reply.{request.token}", page)
         except Exception:
-            log.exception("cannot send a page of a run's file, the gateway will repeat its request")
+            log.exception("cannot answer a request about files, the gateway will ask another worker")
         finally:
             self._active_file_requests -= 1
-
-    def _schedule_cache_probes(self, delivery: BrokerDelivery) -> None:
-        probes = self._cache_probes
-        for request in decode_deliveries([delivery], CacheProbeRequest):
-            if request.probe not in probes and len(probes) >= _MAX_CACHE_PROBES:
-                for abandoned in [name for name, result in probes.items() if result.done()]:
-                    del probes[abandoned]
-            if request.probe not in probes and len(probes) < _MAX_CACHE_PROBES:
-                probes[request.probe] = asyncio.get_running_loop().create_future()
-                self._instance.spawn(self._run_cache_probe(request, probes[request.probe]))
-            if request.probe in probes:  # Excess requests are dropped, and the gateway asks another worker.
-                self._instance.spawn(self._send_probe_response(request, probes[request.probe]))
-
-    async def _run_cache_probe(self, request: CacheProbeRequest, result: asyncio.Future[CacheProbeResponse]) -> None:
-        response = CacheProbeResponse(problem="the worker could not examine its files; see the worker's log")
-        try:
-            if isinstance(self._executor, CacheProbingExecutor):
-                response = await self._executor.probe_cache(request)
-        except Exception:
-            log.exception("executor failed to examine files for a dry run")
-        result.set_result(response)
-
-    async def _send_probe_response(
-        self, request: CacheProbeRequest, result: asyncio.Future[CacheProbeResponse]
-    ) -> None:
-        await asyncio.wait([result], timeout=PROBE_REPLY_INTERVAL_S)
-        response = CacheProbeResponse(is_pending=True)
-        if result.done():
-            self._cache_probes.pop(request.probe, None)
-            response = result.result()
-        try:
-            await self._instance.publisher.send_control(f"reply.{request.token}", response)
-        except InvalidMessageError as error:
-            log.debug("invalid response to a cache probe", reason=str(error))
 
     def _schedule_log_reply(self, delivery: BrokerDelivery) -> None:
         # Excess requests are dropped. The gateway retries if it gets no response.

@@ -28,11 +28,10 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_error_detail
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import TaskFiles
 from warrener.messages.reports import FullLogPage
-from warrener.messages.run_files import RunFilePage, RunFileRequest
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.messages.usage_and_progress import (
     ResourceUsage,
@@ -126,23 +125,14 @@ class AssignedAttempt:
 
 @runtime_checkable
 class LogRetainingExecutor(Protocol):
-    """An executor that keeps full logs for a limited time, and can read the run directories of its site."""
+    """An executor that keeps full logs for a limited time, and can read the files of runs."""
 
-    async def read_run_file(self, request: RunFileRequest) -> RunFilePage:
-        """Return a page of a file or directory in a run directory."""
+    async def answer_file_request(self, request: RunFileRequest) -> RunFileResponse:
+        """Return the response to a gateway's request about files."""
         ...
 
     async def read_full_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
         """Return the page of an attempt's full log that begins at `start`, or `None` if the log is no longer kept."""
-        ...
-
-
-@runtime_checkable
-class CacheProbingExecutor(Protocol):
-    """An executor that examines files for dry runs."""
-
-    async def probe_cache(self, request: CacheProbeRequest) -> CacheProbeResponse:
-        """Hash a job's inputs or check cached outputs, without changing anything."""
         ...
 
 

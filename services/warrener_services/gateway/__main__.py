@@ -9,6 +9,7 @@ if __name__ == "__main__":
 
 import socket
 import sys
+from contextlib import aclosing
 from random import SystemRandom
 from urllib.parse import urlsplit
 
@@ -21,15 +22,16 @@ from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.ids import new_token
 from warrener.db.store import open_store
+from warrener.files.factory import open_site_files
+from warrener.files.requests import FileRequestHandler
 from warrener.fs.site_layout import SiteLayout
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
-from warrener.storage.factory import open_stored_runs
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
-from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext, LocalServer
+from warrener_services.gateway.context import FullLogReader, GatewayContext, JobExaminer, LocalServer
 from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
@@ -46,10 +48,10 @@ async def run(
     broker: Broker | None = None,
     *,
     read_full_log: FullLogReader | None = None,
-    probe_cache: CacheProbeHandler | None = None,
+    examine_jobs: JobExaminer | None = None,
     local_server: LocalServer | None = None,
 ) -> None:
-    """Run the gateway until cancelled. With `read_full_log` or `probe_cache`, it does not ask a worker for these."""
+    """Run the gateway until cancelled. With `read_full_log` or `examine_jobs`, it does not ask a worker for these."""
     if not (settings.has_memory_broker and settings.listen_url.startswith("unix:")):
         # This refuses to start if a route has no permission. An embedded server must start quickly, so it checks each
         # module of routes only when it loads that module.
@@ -65,7 +67,8 @@ async def run(
         async with (
             open_store(settings.store_url) as store,
             use_or_open_broker(broker, settings.broker_url, name=name) as connection,
-            open_stored_runs(settings) as stored_runs,
+            open_site_files(settings, SiteLayout(settings.site, settings.site_dir, settings.run_storage)) as stores,
+            aclosing(FileRequestHandler(stores)) as files,
         ):
             members = GossipMemberRegistry(lambda: get_effective_settings(settings).max_workers)
             clock = DatabaseSyncedClock(SystemClock(), store.now)
@@ -82,10 +85,9 @@ async def run(
                 hosts=settings.stage_hosts,
                 is_single_user=settings.is_single_user,
                 relies_on_local_mail=settings.has_memory_broker and settings.mail_servers == (LOCAL_MAIL_SERVER,),
-                site=SiteLayout(settings.site, settings.site_dir),
-                stored_runs=stored_runs,
+                files=files,
                 read_full_log=read_full_log,
-                probe_cache=probe_cache,
+                examine_jobs=examine_jobs,
                 local_server=local_server,
                 metrics=GatewayMetrics(settings.gateway_metrics),
             )

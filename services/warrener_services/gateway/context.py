@@ -10,9 +10,10 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import structlog
+from cachetools import LRUCache
 
 from warrener.broker.base import Broker, Message
 from warrener.broker.topology import CONTROL_EXCHANGE
@@ -27,12 +28,13 @@ from warrener.db.rows.configuration import get_setting_values
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.db.rows.pools import PoolDirectory
 from warrener.events.journal import EventJournal, open_journal
-from warrener.fs.site_layout import SiteLayout
+from warrener.files.requests import FileRequestHandler
 from warrener.messages.base import encode
-from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.control import SchedulerWakeupMessage
+from warrener.messages.files import Layer
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
 from warrener.workflows.planning.run_admission import RunQuotaTracker
@@ -52,9 +54,6 @@ from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
-
-if TYPE_CHECKING:
-    from warrener.storage.runs import StoredRuns
 
 
 @dataclass(slots=True)
@@ -112,7 +111,8 @@ class LocalServer(Protocol):
 
 T = TypeVar("T")
 FullLogReader = Callable[[AttemptRef, int], FullLogPage | None]
-CacheProbeHandler = Callable[[CacheProbeRequest], Awaitable[CacheProbeResponse]]
+JobExaminer = Callable[[str, str | None, RunFileRequest], Awaitable[RunFileResponse]]
+"""Takes the queue of the jobs, the `env_id` of the command that asks, and the request."""
 
 
 log = structlog.get_logger(__name__)
@@ -188,14 +188,14 @@ class GatewayContext:
     """The directory with the secrets that sign and verify webhooks."""
     hosts: Sequence[str] = ()
     """The hosts with private addresses that webhooks are allowed to use."""
-    site: SiteLayout | None = None
-    """The site of this host. The gateway reads the files of a run itself if the run directory is there."""
-    stored_runs: StoredRuns | None = None
-    """The runs that keep their files in storage, which the gateway also reads itself."""
+    files: FileRequestHandler | None = None
+    """Reads the files of the runs whose stores this host can reach. For other runs, a job worker is asked."""
+    run_layers: LRUCache[object, list[Layer]] = field(default_factory=lambda: LRUCache(4))
+    """The layers of the finished runs whose files were read last, by their IDs and the times when they finished."""
     read_full_log: FullLogReader | None = None
     """Reads a page of an attempt's full log from a byte offset. Only a gateway that runs without workers has it."""
-    probe_cache: CacheProbeHandler | None = None
-    """Answers the questions of dry runs about files, if the site is in this process. Otherwise a worker is asked."""
+    examine_jobs: JobExaminer | None = None
+    """Does what a job worker would for a dry run, if the process has a `local_server`."""
     local_server: LocalServer | None = None
     """The process around the gateway, unless the gateway is a service of its own."""
     is_open: asyncio.Event = field(default_factory=asyncio.Event)

@@ -40,7 +40,7 @@ from warrener.events.cache_keys import (
 )
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
 from warrener.fs.job_files import has_overlap, may_overlap
-from warrener.messages.cache import MAX_DRY_RUN_TASKS
+from warrener.messages.run_files import MAX_DRY_RUN_TASKS
 from warrener.scheduling.joins import (
     ON_EACH,
     DependencyVerdict,
@@ -76,8 +76,8 @@ from warrener.workflows.targets_config import apply_targets
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
-from warrener_services.gateway.cache_probes import CacheProbeClient, NoWorkerError
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _ANY_FILE = "*"
 _TARGET_DIGEST = re.compile(r"-[0-9a-f]{8}$")
@@ -185,7 +185,7 @@ async def predict_tasks(
     Raises:
         ConflictError: If the run has more than `MAX_DRY_RUN_TASKS` tasks and items.
     """
-    dry_run = _DryRun(gateway, run, CacheProbeClient(gateway, run.project))
+    dry_run = _DryRun(gateway, run, SiteFileClient(gateway, run.project))
     await _RunPredictor(dry_run, definition, plan).predict()
     return [DryRunTaskView.from_row(prediction) for prediction in dry_run.listed]
 
@@ -196,7 +196,7 @@ class _DryRun:
 
     gateway: GatewayContext
     root: RunRow
-    probes: CacheProbeClient
+    probes: SiteFileClient
     listed: list[_Prediction] = field(default_factory=list)
     computed: dict[str, _Prediction] = field(default_factory=dict)
 

@@ -103,6 +103,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/runs/{run}/resources": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/files/{path}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/file-pages": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/directory": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/tasks": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/tasks/{name}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/tasks/{name}/dependencies": VIEW_OBJECT,

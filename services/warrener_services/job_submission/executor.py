@@ -19,12 +19,13 @@ from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
+from warrener.files.requests import FileRequestHandler
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import FullLogPage
-from warrener.messages.run_files import RunFilePage, RunFileRequest, read_run_file
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
 from warrener.runtime.crash_points import crash_point
 from warrener.scheduling.attempt_progress import AttemptProgressSample
@@ -124,7 +125,7 @@ class JobExecutor:
     ) -> None:
         self._target, self._files, self._default_image = target, files, default_image
         self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
-        self._poller = JobStatusPoller(target)
+        self._poller, self.file_requests = JobStatusPoller(target), FileRequestHandler(files.stores)
         self._secrets_dir, self._site, self._worker, self._environments = secrets_dir, site, worker, environments
         self._is_remote = not files.host.is_local
         self._inherited_env = InheritedEnv(inherit_all=inherit_env, is_remote=self._is_remote)
@@ -320,9 +321,12 @@ class JobExecutor:
             await self._save_full_log(handle)  # Save the log so far, because the job may still be running.
         return await asyncio.to_thread(self._full_logs.read_page, ref, start)
 
-    async def read_run_file(self, request: RunFileRequest) -> RunFilePage:
-        run_dir = self._site.get_run_dir(request.run, request.project)
-        return await asyncio.to_thread(read_run_file, self._site, run_dir, request.path, request.start)
+    async def answer_file_request(self, request: RunFileRequest) -> RunFileResponse:
+        return await self.file_requests.handle(request, self.examine_jobs)
+
+    async def examine_jobs(self, request: RunFileRequest, env: Mapping[str, str] | None = None) -> RunFileResponse:
+        """Answer a request about jobs that do not exist yet. `env` has the variables of their command, if any."""
+        return await self._files.examine(request, self._inherited_env.select(env))
 
     async def clean_up(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)

@@ -29,7 +29,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
         host = await stack.enter_async_context(provider.open_job_host(target, stores))
         host = host or stack.enter_context(closing(LocalJobHost(site, access, settings.host)))
         code_fetcher = CodePackageFetcher(site.packages_dir, settings.gateway_url)
-        yield JobExecutor(
+        executor = JobExecutor(
             target,
             settings.secrets_dir,
             site=site,
@@ -40,3 +40,5 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             inherit_env=settings.inherit_env,
             default_image=provider.default_image,
         )
+        stack.push_async_callback(executor.file_requests.aclose)
+        yield executor

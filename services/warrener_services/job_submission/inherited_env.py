@@ -28,7 +28,7 @@ class InheritedEnv:
     """
 
     def __init__(self, *, inherit_all: bool = False, is_remote: bool = False) -> None:
-        self._inherit_all = inherit_all
+        self._inherit_all, self._is_remote = inherit_all, is_remote
         self._own = {} if is_remote else get_base_env(inherit_all=inherit_all)
         self._lookup = None if is_remote else COMMAND_ENV_LOOKUP.get()
 
@@ -38,8 +38,13 @@ class InheritedEnv:
         After a restart of the server, this waits until a command supplies them again. Do not call it for a job that is
         already running.
         """
-        found = None if self._lookup is None else await self._lookup(dispatch.run, report_wait)
-        return self._own if found is None else get_base_env(found, inherit_all=self._inherit_all)
+        return self.select(None if self._lookup is None else await self._lookup(dispatch.run, report_wait))
+
+    def select(self, command_env: Mapping[str, str] | None) -> Mapping[str, str]:
+        """Return what jobs inherit if their run's command has these variables, or if no command has started it."""
+        if command_env is None or self._is_remote:
+            return self._own
+        return get_base_env(command_env, inherit_all=self._inherit_all)
 
     def select_overrides(self, variables: Mapping[str, str]) -> Mapping[str, str]:
         """Return what turns the worker's variables, which an `EnvironmentProvidingTarget` passes on, into these."""

@@ -13,6 +13,7 @@ from warrener.core.shell_and_paths import add_shell_fallback, hide_script
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.environments.base import ACTIVATION_SCRIPT
 from warrener.environments.lifecycle import COMPLETE_MARKER
+from warrener.files.run_directory import CHECKPOINTS_DIR
 from warrener.fs.secrets import get_job_scope, read_secret
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
@@ -30,7 +31,6 @@ from warrener.targets.shell_setup import SETUP_ERROR_PREFIX, SETUP_FAILED_EXIT_C
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec, TargetSetupSpec
 
 MISSING_ENVIRONMENT_MESSAGE = "the job's environment is not on this host"
-CHECKPOINTS_DIR = ".checkpoints"
 """The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
 
 

@@ -36,7 +36,7 @@ from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatt
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
 from warrener.fs.threads import run_in_thread
-from warrener.messages.dispatches import Dispatch
+from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import (
     MAX_KEY_FILE_NAME_CHARS,
     MAX_KEY_FILES,
@@ -45,6 +45,7 @@ from warrener.messages.files import (
     InputQuery,
     TaskFiles,
 )
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
@@ -158,6 +159,14 @@ class JobFiles:
             if time.monotonic() > until_s:
                 break
         return answers
+
+    async def examine(self, request: RunFileRequest, env: Mapping[str, str]) -> RunFileResponse:
+        """Answer a gateway's queries as those of a scheduler."""
+        run_site = RunSite.model_construct(name=request.run_site) if request.run_site else None
+        dispatch = Dispatch.model_construct(
+            project=request.project, run_site=run_site, code_address=request.code_address
+        )
+        return RunFileResponse(answers=await self.answer(dispatch, request.queries, env, lambda _: None))
 
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self.open(dispatch, report_wait)

@@ -1,23 +1,25 @@
-"""The client methods that read the files of a run directory, and outputs of any size."""
+"""The client methods that read the files of a run, and outputs of any size."""
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import posixpath
-import shutil
 from base64 import b64decode
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from warrener.api.run_files import DirectoryEntryView, JsonTextPage, RunFilePageView
+from warrener.api.run_files import DirectoryEntryView, JsonTextPage, RunDirectoryView, RunFilePageView
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
 from warrener.core.errors import ConflictError
 from warrener.core.json_utils import Json
-from warrener.fs.safe_io import open_atomic_writer, open_directory
+from warrener.fs.safe_io import open_atomic_writer, open_directory, open_regular_file
+
+_CHUNK_BYTES = 1024 * 1024
 
 
 class RunFileApi(ClientApiBase):
@@ -54,17 +56,35 @@ class RunFileApi(ClientApiBase):
                 return entries
             start = page.next
 
-    async def locate_file(self, run: str, path: str) -> Path | None:
-        """Return the local path of a file or directory of a run, or `None` if it can only be downloaded.
+    async def get_run_directory(self, run: str) -> RunDirectoryView:
+        """Make a run's directory show its current files, and return where it is and which files it lacks.
+
+        The directory is at the run's site. Treat it as read-only, and use `download_file` for a copy of your own.
 
         Raises:
-            NotFoundError: If the run directory has no such path.
+            ConflictError: If the run's files are no longer stored, or if no worker at its site responds.
+        """
+        while (view := await self._get(RunDirectoryView, build_path("runs", run, "directory"))).is_pending:
+            pass
+        return view
+
+    async def locate_file(self, run: str, path: str) -> Path | None:
+        """Return the path of a file or directory in a run's directory, or `None` if it can only be downloaded.
+
+        Raises:
+            NotFoundError: If the run has no such path.
             ConflictError: If no worker at the run's site responds.
         """
-        return await self._connection.run_blocking(partial(_get_local_path, await self._get_page(run, path, 0)))
+        is_file = (await self._get_page(run, path, 0)).entries is None
+        view = await self.get_run_directory(run)
+        for absent in () if is_file else (view.remote, view.lost):
+            if absent.count > len(absent.paths) or any(Path(name).is_relative_to(path) for name in absent.paths):
+                return None
+        local = Path(view.path or "", path)
+        return local if view.path and await self._connection.run_blocking(partial(os.access, local, os.R_OK)) else None
 
     async def download_file(self, run: str, path: str, destination: Path | str) -> None:
-        """Copy a file, or a directory with everything in it, from a run directory.
+        """Copy a file, or a directory with everything in it, from the outputs of a run.
 
         Each file appears only when it is complete.
 
@@ -74,7 +94,7 @@ class RunFileApi(ClientApiBase):
             destination: The path of the copy. An existing file is replaced.
 
         Raises:
-            NotFoundError: If the run directory has no such path, or if it is a symbolic link.
+            NotFoundError: If the run has no such path, or if it is a symbolic link that leads to no file.
             ConflictError: If no worker at the run's site responds, or if a file changes during the download.
             OSError: If the copy cannot be written.
         """
@@ -91,17 +111,15 @@ class RunFileApi(ClientApiBase):
             if page.next is None:
                 return
             page = await self._get_page(run, path, page.next)
-        local = await blocking(partial(_get_local_path, first))
         with (
             open_directory(os.path.realpath(destination.parent)) as directory,  # noqa: ASYNC240
             open_atomic_writer(directory, destination.name, mode=0o666) as file,
         ):
-            if local is not None:
-                await blocking(partial(_copy_content, local, file))
+            if await blocking(partial(_copy_local_content, first, file)):
                 return
             await blocking(partial(file.write, b64decode(page.content)))
             while page.next is not None:
-                if (page := await self._get_page(run, path, page.next)).version != first.version:
+                if (page := await self._get_page(run, path, page.next)).digest != first.digest:
                     raise ConflictError(f"{path} of run {run} has changed during the download; try again")
                 await blocking(partial(file.write, b64decode(page.content)))
 
@@ -112,16 +130,17 @@ class RunFileApi(ClientApiBase):
                 return page
 
 
-def _get_local_path(page: RunFilePageView) -> Path | None:
-    """Return the gateway's path for a file, if that is the same file on this host and the user may read it."""
-    from warrener.messages.run_files import get_file_version
-
+def _copy_local_content(page: RunFilePageView, destination: BinaryIO) -> bool:
+    """Copy a file of several pages straight from its store, and return whether this host has that content."""
+    digest = hashlib.sha256()
     with suppress(OSError, ValueError):
-        if page.local_path and get_file_version(os.lstat(page.local_path)) == page.version:
-            return Path(page.local_path) if os.access(page.local_path, os.R_OK) else None
-    return None
-
-
-def _copy_content(path: Path, destination: BinaryIO) -> None:
-    with path.open("rb") as source:
-        shutil.copyfileobj(source, destination)
+        if page.next is not None:
+            with open_regular_file(Path(page.local_path)) as source:
+                while source.tell() <= page.size_bytes and (chunk := source.read(_CHUNK_BYTES)):
+                    digest.update(chunk)
+                    destination.write(chunk)
+            if digest.hexdigest() == page.digest:
+                return True
+    destination.seek(0)
+    destination.truncate()
+    return False

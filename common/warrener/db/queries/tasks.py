@@ -494,6 +494,16 @@ class TaskQueries(BaseQueries):
         )
         return [(upstream, n, parse_condition(on, cases)) for upstream, n, on, cases in self._connection.execute(query)]
 
+    def list_committed_files(self, run: RunId) -> Sequence[tuple[int, int | None, str]]:
+        """Return the number, the map and the `files` column of each succeeded task and item that has files."""
+        query = select(tasks.c.n, tasks.c.parent, tasks.c.files).where(
+            tasks.c.run == run,
+            tasks.c.state == TaskState.SUCCEEDED,
+            tasks.c.files.is_not(None),
+            tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) == 0,
+        )
+        return self._connection.execute(query).tuples().all()
+
     def get_files(self, run: RunId, numbers: Sequence[int]) -> dict[int, str]:
         """Return the `files` column of those of some tasks that have a value in it."""
         return {

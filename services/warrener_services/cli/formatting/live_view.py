@@ -19,6 +19,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
+from warrener.api.run_files import RunDirectoryView
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.client.run_progress import (
@@ -37,10 +38,10 @@ from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.errors import ConflictError
-from warrener.core.ids import DEFAULT_PROJECT, RunId
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.shell_and_paths import is_url
+from warrener.core.sizes import format_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.fs.site_layout import SiteLayout
@@ -244,13 +245,13 @@ def print_summary(
         retry_hint: Says how to continue after a failure. The default suggests `warrener rerun`.
         ui_hint: Says how to see the run in a browser, if the link that was printed earlier stops working.
     """
-    run, failure, directory = summary.run, summary.failure, _find_run_dir(summary.run, state_dir)
+    run, failure, directory = summary.run, summary.failure, _get_run_directory(client, summary.run, state_dir)
     if as_json:
         failed = failure and {"run": failure.run, "task": failure.task.name, "log_tail": failure.log_tail}
         print_json(
             run.model_dump(mode="json")
             | {"outputs": _get_outputs(client, run), "summary": summary.counts, "published": summary.published}
-            | {"directory": directory and str(directory), "failure": failed}
+            | {"directory": directory.path, "failure": failed}
             | {"warnings": summary.warnings, "leftovers": summary.leftovers}
         )
         return 0 if summary.has_succeeded else EXIT_RUN_FAILED
@@ -270,9 +271,7 @@ def print_summary(
         print_line(f"Results: {_format_paths(summary.published, len(summary.published))}")
     if summary.leftovers:
         print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
-    if directory is not None:
-        print_line(f"Run directory: {_shorten_path(directory)}")
-        _print_remote_files(run, directory)
+    _print_run_directory(run, directory)
     if ui_hint:
         print_line(ui_hint)
     if summary.has_succeeded:
@@ -288,17 +287,17 @@ def _format_retry_hint(run: RunDetailView) -> str:
     return f"To retry: warrener rerun {run.id} (add --with FILE if you have edited the workflow)"
 
 
-def _print_remote_files(run: RunDetailView, directory: Path) -> None:
-    """Say which files of a run directory are only links to files on a remote target."""
-    if not SiteLayout("", directory.parents[1 if run.project == DEFAULT_PROJECT else 2]).remote_dir.exists():
-        return
-    from warrener.core.sizes import format_size
-    from warrener.fs.remote_files import iter_remote_links
-
-    if links := dict(sorted(iter_remote_links(directory, ["*"]))):
-        size = format_size(sum(link.size_bytes for link in links.values()))
-        print_line(f"Left on the target ({size}): {_format_paths([*links], len(links))}")
+def _print_run_directory(run: RunDetailView, directory: RunDirectoryView) -> None:
+    if directory.path:
+        print_line(f"Run directory: {_shorten_path(Path(directory.path))}")
+    if (remote := directory.remote).count:
+        print_line(
+            f"Left on the target ({format_size(remote.size_bytes)}): {_format_paths(remote.paths, remote.count)}"
+        )
         print_line(f"To get a file: warrener runs download {run.id} PATH, or add it to `publish`")
+    if (lost := directory.lost).count:
+        print_line(f"No longer stored: {_format_paths(lost.paths, lost.count)}")
+        print_line("To create a file again, add it to `publish`, or run with --force")
 
 
 def _format_paths(paths: Sequence[str], count: int) -> str:
@@ -329,12 +328,20 @@ def _format_outputs(client: Client, run: RunDetailView) -> dict[str, str]:
     return {label: format_one_line(json.dumps(to_readable(output), ensure_ascii=False), 400) for label, output in last}
 
 
-def _find_run_dir(run: RunDetailView, state_dir: Path | None) -> Path | None:
-    """Return a run's directory, if it has one that is visible from this machine."""
+def _get_run_directory(client: Client, run: RunDetailView, state_dir: Path | None) -> RunDirectoryView:
+    """Have a run's directory created, if its site is visible from this machine."""
     settings = read_settings(Settings, opens_state=False)
     settings = settings.model_copy(update={"state": state_dir or settings.state})
-    path = SiteLayout(settings.site, settings.site_dir).get_run_dir(RunId(run.id), run.project)
-    return path if os.path.isdir(path) else None  # noqa: PTH112 - unlike `Path.is_dir`, it never raises
+    # Unlike `Path.is_dir`, this never raises.
+    if os.path.isdir(SiteLayout(settings.site, settings.site_dir).get_store_dir(run.project)):  # noqa: PTH112
+        try:
+            directory = client.get_run_directory(run.id)
+        except ConflictError as error:
+            print_stderr(f"warning: {error}")
+        else:
+            if directory.path and os.path.isdir(directory.path):  # noqa: PTH112
+                return directory
+    return RunDirectoryView()
 
 
 def _shorten_path(path: Path) -> str:

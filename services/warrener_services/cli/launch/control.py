@@ -22,10 +22,12 @@ from warrener.core.errors import (
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
+    from warrener.messages.run_files import RunFileRequest, RunFileResponse
     from warrener_services.cli.launch.command_envs import CommandEnvStore
     from warrener_services.cli.launch.target_workers import TargetWorkers
 
 _DETACHED_POLL_S = 0.5
+_ENV_POLLS, _ENV_POLL_S = 250, 0.02
 
 UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
 """Returns whether any of the given runs is unfinished. With `None`, it considers all runs."""
@@ -53,7 +55,7 @@ class ControlServer:
         self._changed, self._is_ready = asyncio.Event(), asyncio.Event()
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self._env_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
-        self._env_ids: dict[ControlConnection, set[str]] = {}
+        self._client_envs: dict[ControlConnection, dict[str | None, dict[str, str]]] = {}
         self.envs: CommandEnvStore | None = None
         """The variables of commands. A read-only server has none."""
         self.targets: frozenset[str] = frozenset()
@@ -180,6 +182,17 @@ class ControlServer:
             for client in (*self._clients, *self._watchers):
                 loop.remove_reader(client.socket.fileno())
 
+    async def examine_jobs(
+        self, targets: TargetWorkers, task_queue: str, env_id: str | None, request: RunFileRequest
+    ) -> RunFileResponse:
+        """Answer a request about the jobs of a command, with the variables that this command has sent."""
+        for _ in range(_ENV_POLLS):  # They are sent first, but on another socket.
+            env = next((envs[env_id] for envs in self._client_envs.values() if env_id in envs), None)
+            if env is not None or env_id is None:
+                return await targets.examine_jobs(task_queue, env, request)
+            await asyncio.sleep(_ENV_POLL_S)
+        raise ConflictError("the server has not received the environment variables of this command; try again")
+
     async def serve_target_requests(self, workers: TargetWorkers) -> None:
         """Register the targets that clients ask for, until cancelled."""
 
@@ -207,7 +220,7 @@ class ControlServer:
             reply: dict[str, Any] = {"supplied": True}
             try:
                 if self.envs is not None and "env" in request:
-                    in_use = {env_id for ids in self._env_ids.values() for env_id in ids}
+                    in_use = {env_id for ids in self._client_envs.values() for env_id in ids if env_id}
                     await self.envs.add(request["env_id"], request["env"], in_use | {request["env_id"]})
                 elif self.envs is not None:
                     await self.envs.supply(request["supply"], request["env_id"], resume=request["resume"])
@@ -278,7 +291,8 @@ class ControlServer:
             if "target" in message:
                 self._target_requests.put_nowait((client, message))
             if "env_id" in message:
-                self._env_ids.setdefault(client, set()).add(message["env_id"])
+                if "env" in message:
+                    self._client_envs.setdefault(client, {})[message["env_id"]] = message["env"]
                 self._env_requests.put_nowait((client, message))
             if "watch" in message:
                 self._add_watcher(client, can_replace=message["can_replace"])
@@ -289,6 +303,6 @@ class ControlServer:
             asyncio.get_running_loop().remove_reader(client.socket.fileno())
             self._clients.discard(client)
             self._watchers.pop(client, None)
-            self._env_ids.pop(client, None)
+            self._client_envs.pop(client, None)
             self._leaving.append(client)
             self._changed.set()

@@ -36,6 +36,7 @@ from warrener.db.base import Store, Transaction
 from warrener.fs.remote_files import has_stores, list_stores
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.plugins import PluginError
 from warrener.runtime.readiness import READY_CALLBACK
 
@@ -111,9 +112,11 @@ class TargetWorkers:
     Args:
         settings: The server's settings. If they have a target, it must have a name.
         store: The server's database.
+        local_settings: The settings of the workers for this machine.
     """
 
-    def __init__(self, settings: Settings, store: Store) -> None:
+    def __init__(self, settings: Settings, store: Store, local_settings: Settings) -> None:
+        self._local_settings = local_settings
         self._settings, self._store, self._directory = settings, store, settings.state / TARGETS_DIR
         self.names = {path.stem for path in self._directory.glob("*.json")}
         self._running: dict[str, _RunningTarget] = {}
@@ -149,17 +152,26 @@ class TargetWorkers:
         self._unregistered[name] = values
         return name
 
-    def get_default_image(self, task_queue: str) -> str:
-        """Return the `TargetProvider.default_image` for a job queue, without contacting its target."""
+    async def examine_jobs(
+        self, task_queue: str, env: Mapping[str, str] | None, request: RunFileRequest
+    ) -> RunFileResponse:
+        """Answer a request about jobs as their worker would. Starting that could resume interrupted runs."""
         from warrener.worker.targets import create_provider
+        from warrener_services.job_submission.factory import open_executor
 
         name = get_queue_target(task_queue) or ""
+        if name in self._running and (executor := self._running[name].executor) is not None:
+            return await executor.examine_jobs(request, env)
         own = self._settings.dump_target_settings() if name == self._settings.default_target else None
-        values = self._unregistered.get(name) or own or self._read(name) or {}
-        if values.get("target_config"):  # Other targets have no setting for an image.
-            with suppress(InvalidSettingsError, PluginError):
-                return create_provider(self._build_settings(values)).default_image
-        return ""
+        values = self._unregistered.get(name) or own or self._read(name)
+        try:
+            settings = self._build_settings(values) if values else self._local_settings
+            async with create_provider(settings) as provider:
+                await provider.prepare()
+                async with open_executor(provider, await provider.create_target()) as executor:
+                    return await executor.examine_jobs(request, env)
+        except (InvalidSettingsError, PluginError, UnavailableError) as error:
+            return RunFileResponse(error=f"its target cannot be used: {error}")
 
     async def add(self, values: Mapping[str, Any], min_slots: int = 1) -> str:
         """Check that a target can run jobs, start its workers, and return its name.

@@ -14,7 +14,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
-from functools import cache, partial
+from functools import partial
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
@@ -65,7 +65,6 @@ if TYPE_CHECKING:  # The embedded server does not need these modules, and a user
     from warrener.messages.reports import FullLogPage
     from warrener.worker.executor import TaskExecutor
     from warrener.worker.functions.worker import Worker
-    from warrener_services.gateway.context import CacheProbeHandler
 
 _MAX_LISTED_ATTEMPTS = 5
 
@@ -375,7 +374,7 @@ async def _run_services(
             await started["scheduler"].wait()
         options: dict[str, object] = {}
         if name == "gateway":
-            options |= {"probe_cache": _create_cache_probe_handler(settings, targets), "local_server": control}
+            options |= {"examine_jobs": partial(control.examine_jobs, targets), "local_server": control}
         if mode == "up" and name == "gossip":  # The address of an embedded server is gone before an email is read.
             await started["gateway"].wait()
             options["ui_url"] = find_ui_url(settings)
@@ -393,7 +392,7 @@ async def _run_services(
     ):
         modules = import_services(started)
         end_service_imports()
-        targets = TargetWorkers(without_health, store)
+        targets = TargetWorkers(without_health, store, local)
         if mode != "read-only":
             control.envs = await start_command_envs(store)
             await targets.add_default(check=mode == "up")
@@ -441,18 +440,6 @@ async def _announce_undelivered(store: Store, control: ControlServer, since: dat
                     for row in rows
                 ]
             )
-
-
-def _create_cache_probe_handler(settings: Settings, targets: TargetWorkers) -> CacheProbeHandler:
-    """Let the gateway read files for dry runs itself. Starting a worker for that could resume interrupted runs."""
-
-    @cache
-    def create_handler() -> CacheProbeHandler:
-        from warrener_services.job_submission.factory import create_cache_prober
-
-        return create_cache_prober(settings, targets.get_default_image).probe
-
-    return lambda request: create_handler()(request)  # noqa: PLW0108 - most servers never need these imports
 
 
 @asynccontextmanager

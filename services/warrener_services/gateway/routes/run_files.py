@@ -1,42 +1,33 @@
-"""Routes to read the files of a run directory. A gateway without them asks a job worker at the run's site."""
+"""Routes to read a run's files, which are the outputs of its succeeded tasks."""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from base64 import b64decode
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import PurePosixPath
-from typing import Annotated
+from typing import Annotated, Any
 from urllib.parse import quote
 
 from fastapi import Path, Query
 from fastapi.responses import StreamingResponse
 
-from warrener.api.run_files import RunFilePageView
-from warrener.core.errors import (
-    BrokerUnavailableError,
-    ConflictError,
-    InvalidMessageError,
-    InvalidRequestError,
-    NotFoundError,
-    TaskFailedError,
-)
-from warrener.core.ids import new_token
+from warrener.api.run_files import RunDirectoryView, RunFilePageView
+from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
 from warrener.db.rows.runs import RunRow
-from warrener.fs.job_files import split_relative_path
-from warrener.fs.remote_files import has_stores, iter_remote_links
-from warrener.messages.run_files import MAX_PATH_LENGTH, RunFilePage, RunFileRequest, read_run_file
-from warrener.runtime.messaging import request_reply
+from warrener.files.layers import list_run_layers
+from warrener.files.manifest import is_inner_path
+from warrener.messages.files import Layer
+from warrener.messages.run_files import MAX_PATH_LENGTH, RunFileResponse
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.full_logs import find_job_worker
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
+from warrener_services.gateway.site_files import SiteFileClient
 
 router = create_router(prefix="/runs/{run}", tags=["runs"])
 
-_REPLY_TIMEOUT_S, _MAX_REQUESTS = 5.0, 3
-_DOWNLOAD_POLL_INTERVAL_S, _DOWNLOAD_POLLS = 0.2, 40
-_PATH_DESCRIPTION = "The path in the run directory."
+_PATH_DESCRIPTION = "The path among the run's files."
 
 
 @router.get("/files/{path:path}", summary="Download a file of a run", response_class=StreamingResponse)
@@ -45,13 +36,12 @@ async def download_file(
     path: Annotated[str, Path(max_length=MAX_PATH_LENGTH, description=_PATH_DESCRIPTION)],
     gateway: GatewayDep,
 ) -> StreamingResponse:
-    """Stream a file from the run directory. Symbolic links are not followed.
+    """Stream an output of one of the run's succeeded tasks.
 
-    If the file changes or its site stops responding, the response ends before its `Content-Length`.
+    If its site stops responding, the response ends before its `Content-Length`.
     """
-    row = await gateway.read(lambda tx: find_run(tx, run))
-    while (first := await _read_page(gateway, row, path, 0)).is_pending:
-        pass
+    reader = await _open_run(gateway, run)
+    first = await reader.read(path, 0, wait=True)
     if first.entries is not None:
         raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
 
@@ -59,8 +49,7 @@ async def download_file(
         page = first
         yield b64decode(page.content)
         while page.next is not None:
-            if (page := await _read_page(gateway, row, path, page.next)).version != first.version:
-                raise ConflictError(f"{path} has changed during the download")
+            page = await reader.read(path, page.next, wait=True)
             yield b64decode(page.content)
 
     headers = {
@@ -75,74 +64,60 @@ async def get_file_page(
     run: RunIdParam,
     path: Annotated[
         str,
-        Query(max_length=MAX_PATH_LENGTH, description=f"{_PATH_DESCRIPTION} If it is empty, that directory is listed."),
+        Query(max_length=MAX_PATH_LENGTH, description=f"{_PATH_DESCRIPTION} If it is empty, the top level is listed."),
     ],
     gateway: GatewayDep,
     start: Annotated[int, Query(ge=0, le=2**50, description="Pass `next` from the previous page.")] = 0,
 ) -> RunFilePageView:
-    """Return a part of a file in the run directory, or some of the entries of a directory."""
-    return await _read_page(gateway, await gateway.read(lambda tx: find_run(tx, run)), path, start)
+    """Return a part of one of the run's files, or some of the entries of a directory."""
+    page = await (await _open_run(gateway, run)).read(path, start, wait=False)
+    return RunFilePageView(**page.model_dump(include={*RunFilePageView.model_fields}))
 
 
-async def _read_page(gateway: GatewayContext, run: RunRow, path: str, start: int) -> RunFilePageView:
-    try:
-        if path:
-            split_relative_path(path)
-    except OSError as error:
-        raise InvalidRequestError(str(error)) from None
-    for _ in range(_DOWNLOAD_POLLS):
-        page, local_path = await _read_or_request_page(gateway, run, path, start)
-        if not page.waiting:
-            break
-        await asyncio.sleep(_DOWNLOAD_POLL_INTERVAL_S)
-    else:
-        if page.is_unattended:
-            raise ConflictError(f"{path} of run {run.id} cannot be read: {page.waiting}")
-        return RunFilePageView(is_pending=True)
-    if page.error:
-        raise NotFoundError(f"{path or 'the directory'} of run {run.id} cannot be read: {page.error}")
-    fields = page.model_dump(include={"content", "entries", "size_bytes", "version", "next"})
-    return RunFilePageView(**fields, local_path=local_path)
+@router.get("/directory", summary="Show a run's files in its directory")
+async def get_directory(run: RunIdParam, gateway: GatewayDep) -> RunDirectoryView:
+    """Bring the run directory at the run's site up to date, and return its path. No content is copied."""
+    reader = await _open_run(gateway, run)
+    if not reader.layers:
+        return RunDirectoryView()
+    response = await reader.request("view", run=reader.run.id, wait=False)
+    if response.error:
+        raise ConflictError(f"the directory of run {reader.run.id} cannot be created: {response.error}")
+    fields = response.model_dump(include={"is_pending", "remote", "lost"})
+    return RunDirectoryView(path=response.local_path or None, **fields)
 
 
-async def _read_or_request_page(
-    gateway: GatewayContext, run: RunRow, path: str, start: int
-) -> tuple[RunFilePage, str | None]:
-    """Return a page, and the absolute path if the whole file or directory is on this host."""
-    try:
-        if gateway.stored_runs and (stored := await gateway.stored_runs.read_page(run.id, path, start)):
-            return stored, None
-    except TaskFailedError as error:
-        raise ConflictError(f"the files of run {run.id} cannot be read: {error}") from error
-    site = gateway.site
-    run_dir = None if site is None or site.name != run.site else site.get_run_dir(run.id, run.project)
-    if site is None or run_dir is None or not await asyncio.to_thread(run_dir.is_dir):
-        return await _request_page(gateway, run, path, start), None
-    page = await asyncio.to_thread(read_run_file, site, run_dir, path, start)
-    if page.entries and has_stores(site) and await asyncio.to_thread(any, iter_remote_links(run_dir, [path or "."])):
-        return page, None
-    return page, str(run_dir.absolute() / path)
+class _RunReader:
+    """Reads the files that a run had at one moment."""
 
+    def __init__(self, gateway: GatewayContext, run: RunRow, layers: Sequence[Layer]) -> None:
+        self._client = SiteFileClient(gateway, run.project)
+        self.run, self.layers = run, self._client.pack(layers)
 
-async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: int) -> RunFilePage:
-    if (site := run.site) is None:
-        raise NotFoundError(f"run {run.id} has no directory, because none of its tasks has used one")
-    for _ in range(_MAX_REQUESTS):  # A busy worker drops requests.
-        worker, pools = await gateway.read(
-            lambda tx: (find_job_worker(tx, None, run, gateway.clock.now()), tx.pools.load())
+    async def request(self, action: str, *, wait: bool, **fields: Any) -> RunFileResponse:
+        # A client that repeats a pending request must get the same ID.
+        request_id = hashlib.sha256(ascii([action, fields, self.layers]).encode()).hexdigest()[:32]
+        return await self._client.request(
+            self.run, wait=wait, id=request_id, action=action, layers=self.layers, **fields
         )
-        if worker is None:
-            break
-        request = RunFileRequest(
-            to=worker.name, worker=worker.name, run=run.id, project=run.project, path=path, start=start,
-            token=new_token(gateway.rng),
-        )  # fmt: skip
-        try:
-            return await request_reply(
-                gateway.broker, gateway.name, worker.name, request, RunFilePage, pools=pools, timeout_s=_REPLY_TIMEOUT_S
-            )
-        except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
-            continue
-    raise ConflictError(
-        f"the files of run {run.id} are at site {site}, but no job worker there is responding; see `warrener workers`"
-    )
+
+    async def read(self, path: str, start: int, *, wait: bool) -> RunFileResponse:
+        path = str(PurePosixPath(path)) if PurePosixPath(path).parts else ""
+        if path and not is_inner_path(path):
+            raise InvalidRequestError(f"{path[:200]!r} is not a path inside the run directory")
+        if not self.layers:
+            raise NotFoundError(f"run {self.run.id} has no files, because none of its tasks has stored an output")
+        page = await self.request("read", wait=wait, path=path, start=start)
+        if page.error:
+            raise NotFoundError(f"{path or 'the directory'} of run {self.run.id} cannot be read: {page.error}")
+        return page
+
+
+async def _open_run(gateway: GatewayContext, run: str) -> _RunReader:
+    row = await gateway.read(lambda tx: find_run(tx, run))
+    key = (row.id, row.finished_at)
+    if (layers := gateway.run_layers.get(key)) is None:
+        layers = await gateway.read(lambda tx: list_run_layers(tx, row.id))
+        if row.finished_at is not None:
+            gateway.run_layers[key] = layers
+    return await asyncio.to_thread(_RunReader, gateway, row, layers)

@@ -8,7 +8,6 @@ helper task first merges them into one manifest, a page at a time. That of a lar
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from graphlib import TopologicalSorter
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
@@ -17,13 +16,11 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.files.layers import DependencyGraph
 from warrener.files.manifest import NO_TASK
 from warrener.messages.files import MAX_LAYERS, UNKNOWN_MANIFEST, Layer, parse_task_files
-from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.wait_state import MergedManifest
-from warrener.workflows.planning.map_items import list_followed_maps
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task
-from warrener_services.scheduler.state.runs import RunDependencyGraph
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_UNMERGED_ITEMS = 32
@@ -81,25 +78,20 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
 
 def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
     graph = _get_graph(tick, ref)
-    direct = graph.needs.get(ref.n, {})
-    is_whole: dict[int, bool] = {}
-    pending = [(need, not is_each) for need, is_each in direct.items()]
-    if ref.n in graph.final_tasks:
-        pending += ((n, True) for n in graph.positions if n not in graph.final_tasks)
-    while pending:
-        n, whole = pending.pop()
-        if n not in is_whole or whole > is_whole[n]:
-            is_whole[n] = whole
-            pending += ((need, whole or not is_each) for need, is_each in graph.needs.get(n, {}).items())
-    maps, manifests = _load_maps(tick, ref.run, is_whole.keys() & graph.maps), _load_manifests(tick, ref.run, is_whole)
+    upstream = graph.list_upstream(ref.n)
+    numbers = [task.n for task in upstream]
+    maps, manifests = (
+        _load_maps(tick, ref.run, graph.maps.intersection(numbers)),
+        _load_manifests(tick, ref.run, numbers),
+    )
     found = _Ancestors([], [])
-    for n in sorted(is_whole.keys() & (manifests.keys() | maps.keys()), key=graph.positions.__getitem__):
+    for n, is_whole, is_direct in upstream:
         if n not in maps:
-            found.layers.append(Layer(n, manifests[n], n in direct))
-        elif not is_whole[n]:
-            found.layers.append((maps[n], n in direct))
+            found.layers.extend([Layer(n, manifests[n], is_direct)] if n in manifests else [])
+        elif not is_whole:
+            found.layers.append((maps[n], is_direct))
         elif (task := load_task(tick, ref.run, n)) is not None and task.state in FINAL_TASK_STATES:
-            _add_whole_map(tick, found, task, maps[n], is_direct=n in direct)
+            _add_whole_map(tick, found, task, maps[n], is_direct=is_direct)
     return found
 
 
@@ -138,29 +130,18 @@ def _load_manifests(tick: Tick, run: RunId, numbers: Iterable[int]) -> Mapping[i
     return {n: manifest for n, text in texts.items() if (manifest := parse_task_files(text).outputs)}
 
 
-def _get_graph(tick: Tick, ref: TaskRef) -> RunDependencyGraph:
+def _get_graph(tick: Tick, ref: TaskRef) -> DependencyGraph:
     """Return the dependencies between the tasks of a run, without map items. They change only if tasks are added."""
     run, known = tick.runs.read_many({ref.run})[ref.run], tick.state.runs.dependency_graphs
-    if (graph := known.get(run.id)) is not None and graph.source == run.digest and ref.n in graph.positions:
-        return graph
+    if (found := known.get(run.id)) is not None and found[0] == run.digest and ref.n in found[1].positions:
+        return found[1]
     rows = {row.n: row for row in tick.tx.tasks.list_top_level(run.id)}
     rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run.id) if row.parent is None}
     edges = [
         *tick.tx.tasks.list_top_level_needs(run.id),
         *(e[1:] for e in tick.changes.tasks.new_needs if e[0] == run.id),
     ]
-    followed = {n: row.for_each for n, row in rows.items() if '"for_each"' in row.spec and row.for_each}
-    needs: dict[int, dict[int, bool]] = {n: {} for n in sorted(rows)}
-    for upstream, n, condition in edges:
-        if n in rows and upstream in rows:
-            needs[n][upstream] = condition == ON_EACH
-    for n, fields in followed.items():  # Such a map needs no edge of its own if another one already orders it.
-        for link in list_followed_maps(fields) if "of" in fields else ():
-            if link["of"] in rows:
-                needs[n].setdefault(link["of"], True)
-    final_tasks = {n for n, row in rows.items() if row.policy.is_finally}
-    order = sorted(TopologicalSorter(needs).static_order(), key=final_tasks.__contains__)
-    graph = RunDependencyGraph(run.digest, needs, {n: i for i, n in enumerate(order)}, set(followed), final_tasks)
+    graph = DependencyGraph.from_rows(rows.values(), edges)
     if run.state != RunState.ACCEPTED:  # A large run starts before all of its tasks are stored.
-        known[run.id] = graph
+        known[run.id] = run.digest, graph
     return graph

@@ -22,6 +22,7 @@ from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
+from warrener.files.layers import DependencyGraph
 from warrener.messages.submissions import SubmissionResult
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.run_throttle import RunThrottle
@@ -105,25 +106,6 @@ class TemporaryFileGraph:
     numbers: Mapping[str, int]
 
 
-@dataclass(frozen=True, slots=True)
-class RunDependencyGraph:
-    """The dependencies between the tasks of a run, without map items and helpers, by task number.
-
-    Attributes:
-        source: The digest of the definition that the run had when this was read.
-        needs: The upstream tasks of each task, each with whether it is followed item by item.
-        positions: The position of each task in an order in which they could run.
-        maps: The tasks with `for_each`.
-        final_tasks: The `finally` tasks.
-    """
-
-    source: str
-    needs: Mapping[int, Mapping[int, bool]]
-    positions: Mapping[int, int]
-    maps: set[int]
-    final_tasks: set[int]
-
-
 class LargeRunOperationCursors:
     """Remembers, for each large run, at which task a cancel, pause or resume continues in the next tick."""
 
@@ -174,7 +156,8 @@ class UnfinishedRuns:
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
     """The results so far of submissions that span several ticks, keyed by message body."""
-    dependency_graphs: dict[RunId, RunDependencyGraph] = field(default_factory=dict)
+    dependency_graphs: dict[RunId, tuple[str, DependencyGraph]] = field(default_factory=dict)
+    """The graph of each run, with the digest of the definition that the run had when it was read."""
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
     overdue_drivers: set[RunId] = field(default_factory=set)
     """The runs whose driver is in the grace period after its lease."""

@@ -1,0 +1,87 @@
+"""Decides which tasks' outputs a task gets, and in which order, for schedulers, dry runs and run directories."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from graphlib import TopologicalSorter
+from typing import TYPE_CHECKING, NamedTuple
+
+from warrener.core.ids import RunId
+from warrener.core.json_utils import Json
+from warrener.messages.files import Layer, parse_task_files
+from warrener.scheduling.joins import ON_EACH, EdgeCondition
+from warrener.workflows.planning.map_items import list_followed_maps
+
+if TYPE_CHECKING:
+    from warrener.db.base import Transaction
+    from warrener.db.rows.tasks import TaskRow
+
+Edge = tuple[int, int, EdgeCondition | None]
+"""The upstream task, the dependent task, and the condition."""
+
+
+class UpstreamTask(NamedTuple):
+    """A task whose outputs another one gets. Unless `is_whole`, each item of that gets only those of the same item."""
+
+    n: int
+    is_whole: bool
+    is_direct: bool
+
+
+class DependencyGraph:
+    """The dependencies between the tasks of a run, without map items and helpers, by task number.
+
+    Args:
+        tasks: The `for_each` fields of each task, which are empty unless it is a map.
+        edges: The dependencies. Those of other tasks are ignored.
+        final_tasks: The `finally` tasks.
+
+    Attributes:
+        positions: The position of each task in an order in which they could run.
+        maps: The tasks with `for_each`.
+    """
+
+    def __init__(
+        self, tasks: Mapping[int, Mapping[str, Json]], edges: Iterable[Edge], final_tasks: Collection[int]
+    ) -> None:
+        self._needs: dict[int, dict[int, bool]] = {n: {} for n in sorted(tasks)}
+        """The upstream tasks of each task, each with whether it is followed item by item."""
+        for upstream, n, condition in sorted(edges, key=lambda edge: edge[:2]):
+            if n in tasks and upstream in tasks:
+                self._needs[n][upstream] = condition == ON_EACH
+        for n, fields in tasks.items():  # Such a map needs no edge of its own if another one already orders it.
+            for link in list_followed_maps(fields):
+                if link["of"] in tasks:
+                    self._needs[n].setdefault(link["of"], True)
+        self._final_tasks, self.maps = set(final_tasks), {n for n, fields in tasks.items() if fields}
+        order = sorted(TopologicalSorter(self._needs).static_order(), key=self._final_tasks.__contains__)
+        self.positions = {n: position for position, n in enumerate(order)}
+
+    @classmethod
+    def from_rows(cls, rows: Collection[TaskRow], edges: Iterable[Edge]) -> DependencyGraph:
+        """Return the graph of a run's top-level tasks."""
+        tasks = {row.n: row.for_each if '"for_each"' in row.spec else {} for row in rows}
+        return cls(tasks, edges, [row.n for row in rows if row.policy.is_finally])
+
+    def list_upstream(self, task: int) -> list[UpstreamTask]:
+        """Return the tasks whose outputs a task gets. The outputs of later ones replace those of earlier ones."""
+        direct = self._needs.get(task, {})
+        is_whole: dict[int, bool] = {}
+        pending = [(need, not is_each) for need, is_each in direct.items()]
+        if task in self._final_tasks:
+            pending += ((n, True) for n in self.positions if n not in self._final_tasks)
+        while pending:
+            n, whole = pending.pop()
+            if n not in is_whole or whole > is_whole[n]:
+                is_whole[n] = whole
+                pending += ((need, whole or not is_each) for need, is_each in self._needs[n].items())
+        return [UpstreamTask(n, is_whole[n], n in direct) for n in sorted(is_whole, key=self.positions.__getitem__)]
+
+
+def list_run_layers(tx: Transaction, run: RunId) -> list[Layer]:
+    """Return the outputs of all succeeded tasks and items of a run, in dependency order."""
+    if not (found := tx.tasks.list_committed_files(run)):
+        return []
+    positions = DependencyGraph.from_rows(tx.tasks.list_top_level(run), tx.tasks.list_top_level_needs(run)).positions
+    ordered = sorted((positions.get(n if parent is None else parent, -1), n, text) for n, parent, text in found)
+    return [Layer(n, manifest) for _, n, text in ordered if (manifest := parse_task_files(text).outputs)]

@@ -1,0 +1,206 @@
+"""Answers a gateway's requests about files. A job worker does that, or a gateway that can reach the stores."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import time
+from base64 import b64encode
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+from cachetools import LRUCache
+
+from warrener.core.errors import TaskFailedError
+from warrener.core.ids import RunId
+from warrener.files.base import MissingContentError
+from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.files.run_directory import update_run_directory
+from warrener.files.run_files import RunFiles, SiteFiles
+from warrener.fs.threads import run_in_thread
+from warrener.messages.files import Layer
+from warrener.messages.run_files import (
+    LAYER_PAGE,
+    MAX_LISTED_PATHS,
+    PAGE_BYTES,
+    PAGE_ENTRIES,
+    AbsentFiles,
+    DirectoryEntry,
+    RunFileRequest,
+    RunFileResponse,
+)
+
+JobRequestHandler = Callable[[RunFileRequest], Awaitable[RunFileResponse]]
+"""Answers a request with the action `inputs` or `glob`, whose layers are complete."""
+
+REPLY_INTERVAL_S = 3.0
+"""How long a request waits before the response says that the result is still pending."""
+_ABANDONED_S = 60.0
+"""The time after which a request that has not been repeated is cancelled."""
+_MAX_RUNNING = 32
+_MAX_PAGES = 300
+_MAX_LINK_HOPS = 16
+_UNSUPPORTED_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+"""Control characters, and the surrogates that stand for the bytes of a name that is not UTF-8."""
+_LOST_MESSAGE = "it is no longer stored; to create it again, rerun its task"
+
+
+class _Tree(NamedTuple):
+    """The files of a run, and the sorted paths in each of its directories."""
+
+    files: Manifest
+    children: dict[str, list[str]]
+
+    @classmethod
+    def build(cls, files: Manifest) -> _Tree:
+        children: dict[str, list[str]] = {"": []}
+        parents = {parent for name in files.entries for parent in iter_parents(name)}
+        for path in sorted(parents.union(files.entries)):
+            children[path.rpartition("/")[0]].append(path)
+            if path not in files.entries or files.entries[path].kind == "directory":
+                children[path] = []
+        return cls(files, children)
+
+    def find_file(self, path: str) -> Entry | None:
+        entry = self.files.entries.get(path)
+        for _ in range(_MAX_LINK_HOPS):
+            if entry is not None and entry.kind == "link":
+                entry = self.files.entries.get(entry.resolved_target)
+        return entry if entry is not None and entry.kind == "file" else None
+
+
+class FileRequestHandler:
+    """Answers `RunFileRequest` messages from the stores of one site. Call `aclose` at the end.
+
+    Args:
+        stores: The stores that this process can reach.
+    """
+
+    def __init__(self, stores: SiteFiles) -> None:
+        self.stores = stores
+        self._running: dict[tuple[str, str], tuple[asyncio.Task[RunFileResponse], float]] = {}
+        self._pages = LRUCache[tuple[str, str], list[Layer]](_MAX_PAGES)
+        self._trees = LRUCache[tuple[str, tuple[Layer, ...]], _Tree](2)
+
+    async def aclose(self) -> None:
+        """Cancel the requests that are still pending."""
+        tasks = [task for task, _ in self._running.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def handle(self, request: RunFileRequest, examine_jobs: JobRequestHandler | None = None) -> RunFileResponse:
+        """Return the response to a request, or say after a few seconds that it is pending."""
+        self._pages.update({(request.project, digest): page for digest, page in request.pages.items()})
+        if request.action == "remember":
+            return RunFileResponse()
+        key, now_s = (request.project, request.id), time.monotonic()
+        for other, (task, asked_s) in [*self._running.items()]:
+            if now_s - asked_s > _ABANDONED_S and not task.cancel():
+                del self._running[other]
+        if key in self._running:
+            task = self._running[key][0]
+        elif unknown := self._list_unknown_pages(request):
+            return RunFileResponse(unknown_pages=unknown)
+        elif sum(not task.done() for task, _ in self._running.values()) >= _MAX_RUNNING:
+            await asyncio.sleep(REPLY_INTERVAL_S)
+            return RunFileResponse(is_pending=True)
+        else:
+            task = asyncio.create_task(self._execute(self._expand_request(request), examine_jobs))
+        self._running[key] = task, now_s
+        await asyncio.wait([task], timeout=REPLY_INTERVAL_S)
+        if task.done():
+            self._running.pop(key, None)
+        return task.result() if task.done() and not task.cancelled() else RunFileResponse(is_pending=True)
+
+    def _list_unknown_pages(self, request: RunFileRequest) -> list[str]:
+        layers = (layer for part in (request, *request.queries) for layer in part.layers)
+        digests = {layer.manifest for layer in layers if layer.task == LAYER_PAGE}
+        return [digest for digest in digests if self._pages.get((request.project, digest)) is None]
+
+    def _expand_request(self, request: RunFileRequest) -> RunFileRequest:
+        def expand(layers: Sequence[Layer]) -> list[Layer]:
+            pages = (self._pages[request.project, one.manifest] if one.task == LAYER_PAGE else [one] for one in layers)
+            return [layer for page in pages for layer in page]
+
+        queries = [query.model_copy(update={"layers": expand(query.layers)}) for query in request.queries]
+        return request.model_copy(update={"layers": expand(request.layers), "queries": queries})
+
+    async def _execute(self, request: RunFileRequest, examine_jobs: JobRequestHandler | None) -> RunFileResponse:
+        try:
+            if request.action not in ("read", "view"):
+                return await examine_jobs(request) if examine_jobs else RunFileResponse(error="it has no job worker")
+            files = self.stores.open(request.project, run_site=request.run_site)
+            if (tree := self._trees.get(key := (request.project, tuple(request.layers)))) is None:
+                view = await files.load(request.layers)
+                tree = self._trees[key] = await run_in_thread(lambda: _Tree.build(view.combine()))
+            if request.action == "view":
+                return await run_in_thread(self._update_view, request, tree.files, files)
+            return await _read(tree, request.path, request.start, files)
+        except MissingContentError:
+            return RunFileResponse(error="the run's files are no longer stored", is_unreachable=True)
+        except (OSError, TaskFailedError) as error:
+            return RunFileResponse(error=_make_printable(str(error)), is_unreachable=True)
+
+    def _update_view(self, request: RunFileRequest, manifest: Manifest, files: RunFiles) -> RunFileResponse:
+        directory = self.stores.site.get_run_dir(RunId(request.run or "none"), request.project)
+        absent = [entry for entry in update_run_directory(directory, manifest, files.local) if not entry.tag]
+        has_home = bool(self.stores.home or request.run_site)
+        return RunFileResponse(
+            local_path=str(directory.absolute()),
+            remote=_summarize([entry for entry in absent if entry.store or has_home]),
+            lost=_summarize([entry for entry in absent if not (entry.store or has_home)]),
+        )
+
+
+def _summarize(entries: Sequence[Entry]) -> AbsentFiles:
+    paths = [_make_printable(entry.path) for entry in entries[:MAX_LISTED_PATHS]]
+    return AbsentFiles(count=len(entries), size_bytes=sum(entry.size_bytes for entry in entries), paths=paths)
+
+
+def _make_printable(text: str) -> str:
+    return _UNSUPPORTED_CHARACTERS.sub("\ufffd", text)
+
+
+def _list_directory(tree: _Tree, directory: str, start: int, files: RunFiles) -> RunFileResponse:
+    """Return a page of a directory. It has only those temporary outputs that are in the site's store."""
+    paths, end, entries = tree.children[directory], start + PAGE_ENTRIES, []
+    for path in paths[start:end]:
+        name, file = _make_printable(path.rpartition("/")[2]), tree.find_file(path)
+        if not path.endswith(name) or (file is None and path not in tree.children):
+            entries.append(DirectoryEntry(name=name, type="other"))
+        elif file is None:
+            entries.append(DirectoryEntry(name=name, type="directory"))
+        elif not (file.tag and files.local.find_missing([file.key])):
+            entries.append(DirectoryEntry(name=name, type="file", size_bytes=file.size_bytes))
+    return RunFileResponse(entries=entries, next=end if end < len(paths) else None)
+
+
+async def _read(tree: _Tree, path: str, start: int, files: RunFiles) -> RunFileResponse:
+    if path in tree.children:
+        return await run_in_thread(_list_directory, tree, path, start, files)
+    if (entry := tree.find_file(path)) is None:
+        is_link = path in tree.files.entries
+        return RunFileResponse(error="it is a symbolic link" if is_link else "No such file or directory")
+
+    def read() -> bytes:
+        with files.local.open(entry.key) as descriptor:
+            return os.pread(descriptor, PAGE_BYTES, start)
+
+    try:
+        try:
+            data = await run_in_thread(read)
+        except FileNotFoundError:
+            await files.fetch([entry])
+            data = await run_in_thread(read)
+    except (MissingContentError, FileNotFoundError):
+        problem = "it is a temporary output, and has been deleted" if entry.tag else _LOST_MESSAGE
+        return RunFileResponse(error=problem, is_unreachable=bool(entry.store))
+    return RunFileResponse(
+        content=b64encode(data).decode(),
+        size_bytes=entry.size_bytes,
+        digest=entry.digest,
+        next=start + len(data) if data and start + len(data) < entry.size_bytes else None,
+        local_path=str(files.local.get_path(entry.key).absolute()),
+    )

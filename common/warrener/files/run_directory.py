@@ -1,0 +1,109 @@
+"""Shows a run's files in its run directory, which is only a view for people. No task reads or writes it.
+
+Its files are clones of the site's stored contents, or else hard links to them, so that it takes no space. A write to
+such a link damages the stored content, which the store notices before it serves that content again.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from warrener.core.system import try_reflink
+from warrener.files.digests import read_chunks
+from warrener.files.directory_store import DirectoryStore
+from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.fs.safe_io import open_directory, open_regular_file
+from warrener.fs.threads import raise_if_cancelled
+from warrener.fs.tree_removal import empty_trash, move_to_trash
+
+CHECKPOINTS_DIR = ".checkpoints"
+"""The directory in a run directory that has the checkpoints of jobs. It is not a part of the view."""
+
+
+def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore) -> list[Entry]:
+    """Make a directory show exactly these files, and return those whose content the store does not have.
+
+    Everything outdated is removed before anything is added, so old and new files are never there together. This blocks
+    on disk I/O, and may raise `OSError`.
+    """
+    entries = {entry.path: entry for entry in files.validate() if entry.kind != "removed"}
+    entries = {path: entry for path, entry in entries.items() if path.partition("/")[0] != CHECKPOINTS_DIR}
+    entries |= {parent: Entry(parent, "directory") for path in entries for parent in iter_parents(path)}
+    directory.mkdir(parents=True, exist_ok=True)
+    absent = []
+    with open_directory(directory) as dir_fd:
+        with suppress(OSError):  # Some cluster file systems have no locks.
+            fcntl.flock(dir_fd, fcntl.LOCK_EX)
+        current = {*_remove_outdated(directory, entries, store)}
+        for name in sorted(entries.keys() - current):
+            raise_if_cancelled()
+            if (entry := entries[name]).kind == "directory":
+                (directory / name).mkdir()
+            elif entry.kind == "link":
+                (directory / name).symlink_to(entry.target)
+            else:
+                try:
+                    _add_file(entry, directory / name, store)
+                except FileNotFoundError:
+                    absent.append(entry)
+    return absent
+
+
+def _remove_outdated(directory: Path, entries: dict[str, Entry], store: DirectoryStore) -> Iterator[str]:
+    """Remove what differs from the entries, and yield the paths that stay."""
+    pending = [""]
+    while pending:
+        prefix, has_trash = pending.pop(), False
+        for path in [*(directory / prefix).iterdir()]:
+            raise_if_cancelled()
+            name, mode = prefix + path.name, path.lstat().st_mode
+            if name in entries and _is_current(entries[name], path, mode, store):
+                pending += [f"{name}/"] if stat.S_ISDIR(mode) else []
+                yield name
+            elif stat.S_ISREG(mode):
+                store.unlink(path)
+            elif name != CHECKPOINTS_DIR:
+                has_trash |= move_to_trash(path.parent, path.name)
+        if has_trash:
+            empty_trash(directory / prefix, raise_if_cancelled)
+
+
+def _is_current(entry: Entry, path: Path, mode: int, store: DirectoryStore) -> bool:
+    if entry.kind == "directory":
+        return stat.S_ISDIR(mode)
+    if entry.kind == "link":
+        return stat.S_ISLNK(mode) and str(path.readlink()) == str(Path(entry.target))
+    if not stat.S_ISREG(mode) or (mode ^ entry.mode) & stat.S_IXUSR or (entry.tag and store.find_missing([entry.key])):
+        return False
+    with suppress(OSError), open_regular_file(path) as file:
+        return store.digests.get_digest(file.fileno()) == entry.digest
+    return False
+
+
+def _add_file(entry: Entry, path: Path, store: DirectoryStore) -> None:
+    """Clone or link stored content. It is copied only if the file system can do neither, or if its mode differs."""
+    with store.open(entry.key) as content:
+        with path.open("xb") as file:
+            if try_reflink(content, file.fileno()):
+                _finish_copy(entry, file.fileno(), store)
+                return
+        path.unlink()
+        if not (os.fstat(content).st_mode ^ entry.mode) & stat.S_IXUSR:
+            with suppress(OSError), store.digests.keep_digest(content):
+                os.link(store.get_path(entry.key), path)
+                return
+        with path.open("xb") as file:
+            file.writelines(read_chunks(content))
+            file.flush()
+            _finish_copy(entry, file.fileno(), store)
+
+
+def _finish_copy(entry: Entry, descriptor: int, store: DirectoryStore) -> None:
+    os.fchmod(descriptor, entry.mode & ~0o222)
+    os.utime(descriptor, ns=(entry.mtime_ns, entry.mtime_ns))
+    store.digests.remember(os.fstat(descriptor), entry.digest)
