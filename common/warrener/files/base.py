@@ -68,7 +68,8 @@ class AbsoluteInputs(NamedTuple):
 
     Attributes:
         declared: The absolute paths and patterns in its `inputs`, which must exist.
-        named: The absolute paths that its command names. Only those that are readable files count.
+        named: The absolute paths that its command names. Only readable files count, and directories of moderate
+            size if the path ends with `/`.
         is_fast: Whether the size and modification time of a file stand for its content.
     """
 

@@ -2,6 +2,7 @@
 
     <site>/work/<attempt>/files/      the job's private directory, which is nested further for each `../` in its inputs
     <site>/work/<attempt>/support/    what a Python function needs besides its inputs, such as its arguments
+    <site>/work/<attempt>/support/inputs   the paths of its inputs, from which it can tell what else it reads
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
     <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
     <site>/work/<attempt>/outputs     the result of collecting them, which is written before the first one is moved
@@ -89,7 +90,7 @@ class CollectedOutputs(NamedTuple):
         entries: The entries of their manifest.
         discarded: The first few of the other files that the job has written.
         discarded_count: The number of all of those.
-        changed: The absolute inputs that are no longer what they were before the job.
+        changed: The absolute paths of the inputs that the job has read in place, and that have changed since it began.
         context: The `context` of the plan.
     """
 
@@ -189,9 +190,14 @@ class Workspace:
         self._get_job_dir(plan).mkdir(parents=True, exist_ok=True)
         missing = self._place(inner, "files", _get_nesting(entry.path for entry in inner), placed)
         missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}, placed.linked))
+        if plan.support:
+            (self.directory / "support/inputs").write_text(json.dumps([entry.path for entry in plan.inputs]))
+            (self.directory / "results").mkdir()
+        outputs = PathPatterns(plan.outputs)
         for entry in plan.inputs:
-            if entry.path.startswith("/") and entry.kind == "file":
-                placed.signatures[entry.path] = _get_version(entry.path)
+            path = posixpath.join(plan.project_dir, entry.path)
+            if path.startswith("/") and entry.kind == "file" and entry.path not in outputs:
+                placed.signatures[path] = _get_version(path)
         self._write("plan", placed)
         return missing
 

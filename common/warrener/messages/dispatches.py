@@ -88,6 +88,8 @@ class Dispatch(AttemptScopedModel):
     """
     is_fast: bool = True
     """Whether the size and modification time of a large input that is read in place stand for its content."""
+    is_cached: bool = False
+    """Whether the job's result will be stored in the result cache."""
     has_auto_memory: bool = False
     """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
     code_address: CodePackageDownloadLink | None = None

@@ -7,18 +7,17 @@ variable is limited to 128 KiB:
     kwargs      the encoded arguments
     code        the directory of the extracted code package
     values      the directory in which to store values
-    inputs      the directory with the stored values of the arguments, which may be the same
-    directory   the workflow's directory, if the function runs there
-    is_private  whether the current directory is deleted after the job
+    support     the directory with the stored values of the arguments, and with the list of the job's inputs
+    site        the site's directory
+    directory   the workflow's directory, if this host has it
+    is_private  whether the current directory is deleted after the job, instead of being the workflow's
+    is_strict   whether it is an error to leave a file there that is neither declared nor returned
     is_item     whether the task is an item of a map
-    note        why the function does not run in the workflow's directory
-    originals   on a remote target, the directories that stand for those of the worker's host; see `LookupWatcher`
+    inputs      the declared inputs
     outputs     the declared outputs
-    watch       the arguments of a `ReadWatcher`, if the function runs in a private directory beside the workflow's
 
-The job answers in `WARRENER_OUTPUT`, with `{"result": …}` and exit code 0, or with `{"error": …, "retry": …}` and exit
-code 1. A result can come with `"undeclared": {kind: [count, first paths]}`, for the kinds `written`, `read` and
-`missed`.
+The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
+`{"error": …, "retry": …}` and exit code 1. `files` comes from `FileWatcher.finish`.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ from typing import Any
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import TAG, VALUE, VALUES_DIR, SerializationError, get_tag
-from warrener.sdk.file_access import LookupWatcher, ReadWatcher, is_declared, list_file_versions, list_written_files
+from warrener.sdk.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, list_tree
 
@@ -61,9 +60,13 @@ The rest of Warrener comes from the environment, if it is installed there.
 _CLOCK_SLACK_S = 0.05
 """How far the timestamps of files may lag behind the clock."""
 _MAX_MESSAGE_LENGTH = 4_000
-_MAX_REPORTED_PATHS, _MAX_PATH_LENGTH = 10, 200
+_MAX_NAMED_FILES = 3
 _VARARGS_FLAG = 0x04
 _SDK_DIR = os.path.dirname(os.path.abspath(__file__))
+
+
+class UndeclaredFileError(Exception):
+    """A function that is meant for the workflow's directory has left a file in a private one."""
 
 
 class _PackageFinder:
@@ -73,14 +76,14 @@ class _PackageFinder:
     private directory, `__file__` points there instead, so that the module finds exactly the declared inputs.
     """
 
-    def __init__(self, code: str, origins: dict[str, str], directory: str | None) -> None:
+    def __init__(self, code: str, origins: dict[str, str], directory: str) -> None:
         self._code, self._origins, self._directory = code, origins, directory
 
     def find_spec(self, name: str, path: Any = None, _target: Any = None) -> Any:
         if path is not None or not (f"{name}.py" in self._origins or f"{name}/__init__.py" in self._origins):
             return None
         spec = importlib.machinery.PathFinder.find_spec(name, [self._code])
-        if spec is not None and self._directory is not None and f"{name}.py" in self._origins:
+        if spec is not None and f"{name}.py" in self._origins:
             spec.origin = os.path.normpath(os.path.join(self._directory, self._origins[f"{name}.py"]))
         return spec
 
@@ -90,73 +93,60 @@ class _Call:
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request, self._code = request, request["code"]
-        self._store = ValueStore(request["values"], [request["inputs"], os.path.join(self._code, VALUES_DIR)])
+        self._arguments = os.path.realpath(os.path.join(request["support"], VALUES_DIR))
+        self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)], sync=False)
+        self._is_private = request["is_private"]
         self._started_s, self._directory = time.time() - _CLOCK_SLACK_S, os.getcwd()
         self._location = request["function"]
         self._origins: dict[str, str] = {}
         self.is_retryable = True
-        self._is_private = bool(request.get("is_private"))
-        self._placed = list_file_versions(self._directory) if self._is_private else {}
         self._returned: list[str] = []
-        self._watcher = ReadWatcher(*request["watch"]) if request.get("watch") else None
-        self._undeclared: dict[str, list[str]] = {}
-        self._listed: dict[str, int] = {}
 
-    def run(self) -> Any:
-        """Call the function, and return its encoded result."""
+    def run(self) -> dict[str, Any]:
+        """Call the function, and return the job's answer."""
+        request = self._request
         self._prepare_imports()
-        if roots := self._request.get("originals"):
-            roots |= dict.fromkeys([self._directory, self._code, os.path.realpath(self._code)], "")
+        placed = list_file_versions(self._directory) if request["is_strict"] else {}
+        with open(os.path.join(request["support"], "inputs"), "rb") as file:
+            declared = [*request["inputs"], *request["outputs"]]
+            watcher = FileWatcher(request["directory"], request["site"], declared, json.load(file))
         function = self._load_function()
         plain = getattr(function, "function", function)
         while hasattr(plain, "__wrapped__"):
             plain = plain.__wrapped__
         if (code := getattr(plain, "__code__", None)) is not None:
             self._location = f"{self._get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
-        if self._watcher is not None:
-            self._watcher.allow_reads()
+        watcher.allow_reads()
         kwargs = {name: self._decode_argument(plain, name, node) for name, node in self._request["kwargs"].items()}
-        if self._watcher is not None:
-            self._watcher.watch_call(kwargs)
+        watcher.watch_call(kwargs)
         if code is not None and "logging" in code.co_names:
             importlib.import_module("logging")
         _configure_logging()
-        # Globs at import time are not watched, because they usually serve to build the workflow.
-        listings = LookupWatcher(roots, is_private=self._is_private) if roots else None
         result = _call(function, code, kwargs)
         del kwargs
         if hasattr(type(result), "__await__"):
             import asyncio
 
             result = asyncio.run(_await(result))
-        if self._watcher is not None:
-            self._undeclared["read"], self._undeclared["missed"] = self._watcher.finish()
-        if listings is not None:
-            self._listed = listings.finish()
-        limit = INLINE_ITEM_BYTES if self._request.get("is_item") else INLINE_BYTES
+        files, limit = watcher.finish(), INLINE_ITEM_BYTES if request["is_item"] else INLINE_BYTES
         try:
-            return Encoder(self._store, capture_path=self._capture_path).encode(result, limit, name="result")
+            node = Encoder(self._store, capture_path=self._capture_path).encode(result, limit, name="result")
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
+        if request["is_strict"]:
+            self._check_left_files(placed)
+        return {"result": node, "files": files}
 
-    def describe_undeclared(self) -> dict[str, Any]:
-        """Return the part of the answer about the files that a finished call has used without declaring them."""
-        if self._is_private:
-            kept = [*self._request.get("outputs", ()), *self._returned, VALUES_DIR]
-            written = [
-                name for name in list_written_files(self._directory, self._placed) if not is_declared(name, kept)
-            ]
-            if self._request.get("watch"):  # The worker must get those that the workflow's directory also has.
-                written.sort(key=lambda name: not os.path.exists(os.path.join(self._request["watch"][0], name)))
-            self._undeclared["written"] = written
-        found: dict[str, Any] = {
-            kind: [len(names), [_shorten(name, _MAX_PATH_LENGTH) for name in names[:_MAX_REPORTED_PATHS]]]
-            for kind, names in self._undeclared.items()
-            if names
-        }
-        found |= {"listed": self._listed} if self._listed else {}
-        return {"undeclared": found} if found else {}
+    def _check_left_files(self, placed: dict[str, str]) -> None:
+        kept = [*self._request["outputs"], *self._returned]
+        if left := [name for name in list_written_files(self._directory, placed) if not is_declared(name, kept)]:
+            self.is_retryable = False
+            more = f" and {len(left) - _MAX_NAMED_FILES:,} more" if len(left) > _MAX_NAMED_FILES else ""
+            raise UndeclaredFileError(
+                f"{self._location} wrote {', '.join(left[:_MAX_NAMED_FILES])}{more}, but its host cannot see the "
+                "workflow's directory; return the Path, add it to outputs, or delete the file"
+            )
 
     def describe_error(self, error: BaseException) -> str:
         """Return an exception's message, in which the paths of a private directory are relative."""
@@ -164,18 +154,14 @@ class _Call:
         return message.replace(f"{self._directory}/", "") if self._is_private else message
 
     def _prepare_imports(self) -> None:
-        if note := self._request.get("note"):
-            sys.stderr.write(f"note: this function runs in {self._directory}, {note}\n")
-        if directory := self._request.get("directory"):
-            os.chdir(directory)
+        if not self._is_private:
+            os.chdir(self._request["directory"])
             self._directory = os.environ["PWD"] = os.getcwd()
         if os.path.exists(path := os.path.join(self._code, ORIGINS_FILE)):
             with open(path, "rb") as file:
                 self._origins = json.load(file)
         sys.path.insert(1, self._code)
-        sys.meta_path.insert(
-            0, _PackageFinder(self._code, self._origins, self._directory if self._is_private else directory)
-        )
+        sys.meta_path.insert(0, _PackageFinder(self._code, self._origins, self._directory))
 
     def _load_function(self) -> Any:
         module, _, name = self._request["function"].partition(":")
@@ -207,7 +193,7 @@ class _Call:
         full = os.path.abspath(path)
         if not (os.path.isfile(full) or os.path.isdir(full)) or _is_inside(self._directory, full):
             return None
-        if _is_inside(full, self._store.directory) or _is_inside(full, os.path.realpath(self._request["inputs"])):
+        if _is_inside(full, self._store.directory) or _is_inside(full, self._arguments):
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
         is_private = self._is_private and _is_inside(full, self._directory)
         if not (is_private or self._is_new(full)):
@@ -306,7 +292,8 @@ def _describe_error(error: BaseException) -> str:
 
     summary = traceback.TracebackException(type(error), error, None)
     summary.__notes__ = None
-    return list(summary.format_exception_only())[-1].strip().removeprefix("warrener.sdk.encoding.")
+    message = list(summary.format_exception_only())[-1].strip()
+    return message.removeprefix("warrener.sdk.encoding.").removeprefix(f"{__name__}.UndeclaredFileError: ")
 
 
 def main() -> None:
@@ -316,7 +303,7 @@ def main() -> None:
         parts.append(os.environ.pop(name))
     call = _Call(json.loads("".join(parts)))
     try:
-        answer, details = {"result": call.run(), **call.describe_undeclared()}, ""
+        answer, details = call.run(), ""
     except BaseException as error:
         if os.getpid() != process:
             raise  # This is a child that the function has forked.

@@ -126,6 +126,10 @@ class TaskOptions(TypedDict, total=False):
     """The files that the task reads. Paths can contain placeholders for the task's arguments, such as `{day}`."""
     outputs: Files | None
     """The files that the task writes. Paths can contain placeholders."""
+    workdir: Literal["project", "private"] | None
+    """Where the task works. The default is the workflow's directory for a function, and `private` for a command."""
+    input_mode: Literal["link", "copy", "symlink"] | None
+    """How a private directory gets large inputs: as hard links (the default), as copies, or as symbolic links."""
     temporary: bool | str | Sequence[str] | None
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `True` for all."""
     awaits: Condition | Sequence[Condition] | None

@@ -1,6 +1,7 @@
 """Resolves the inputs of a job. Staging, the result cache and dry runs all use `InputResolver`, so they agree.
 
-A job's inputs are its declared `inputs`, and the files that its command names. A job that declares no `inputs` and has
+A job's inputs are its declared `inputs`, and the files that its command or its function's arguments name. A job that
+declares no `inputs` and has
 a private directory also gets the outputs of its upstream tasks. A relative path is looked up in those outputs first,
 then in the workflow's code package, and then in the workflow's directory. An absolute path is read in place on the
 job's host. URLs are left to the job worker.
@@ -19,7 +20,7 @@ import stat
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
-from itertools import filterfalse
+from itertools import filterfalse, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -45,6 +46,11 @@ _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
 _VALUES_DIR = ".values"
 _MAX_SUGGESTIONS = 2_000
 MAX_SCRIPT_BYTES = 1024 * 1024
+MAX_ARGUMENT_FILES = 1_000
+"""A larger directory is not an input merely because a function gets its path, as it may be `/scratch`, for example."""
+_OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "npy", "arrow"})
+"""The tags of encoded values that contain no paths of the user; see `warrener.sdk.encoding`."""
+_MAX_PATH_LENGTH = 4_096
 
 
 class JobInputs(NamedTuple):
@@ -116,6 +122,14 @@ class SourceReader:
             self._known[entry.source, is_fast] = known
         return known._replace(path=entry.path, task=entry.task)
 
+    def list_optional(self, name: str, path: Path, *, is_fast: bool) -> list[Entry]:
+        """Return what is at and below a path, with digests, or nothing if that is unreadable or has too many files."""
+        with suppress(TaskFailedError, OSError, ValueError):
+            entries = [*islice(self.list_entries(name, path), MAX_ARGUMENT_FILES + 2)]
+            if len(entries[1:]) <= MAX_ARGUMENT_FILES:
+                return [self.add_digest(entry, is_fast=is_fast) for entry in entries]
+        return []
+
     def list_absolute(self, inputs: AbsoluteInputs, host: str) -> list[Entry]:
         """Return the files at absolute paths on this host, which users know as `host`.
 
@@ -123,6 +137,8 @@ class SourceReader:
             TaskFailedError: If a declared path is missing or not allowed.
         """
         found: dict[str, Entry] = {}
+        for name in (name.rstrip("/") for name in inputs.named if name.endswith("/")):
+            found.update((entry.path, entry) for entry in self.list_optional(name, Path(name), is_fast=inputs.is_fast))
         for name in (*inputs.declared, *filter(self._is_readable_file, inputs.named)):
             self.access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
             if not (matches := match_source_paths(Path("/"), name)):
@@ -133,7 +149,9 @@ class SourceReader:
 
     def _is_readable_file(self, name: str) -> bool:
         with suppress(TaskFailedError, OSError, ValueError):
-            return "*" not in name and self.access.resolve(name).is_file() and os.access(name, os.R_OK)
+            return (
+                "*" not in name and name[-1] != "/" and self.access.resolve(name).is_file() and os.access(name, os.R_OK)
+            )
         return False
 
 
@@ -193,6 +211,8 @@ class InputResolver:
             elif not self._add_declared(name) and not missing_ok:
                 raise self._build_missing_error(name)
         words = self._add_named(list_job_words(spec))
+        for text, is_path in dict.fromkeys(_iter_argument_texts([*spec.kwargs.values()])):
+            self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         entries = [
             self._reader.add_digest(entry, is_fast=is_fast and (path.startswith("/") or not is_private))
             for path, entry in sorted(self._found.items())
@@ -302,6 +322,25 @@ class InputResolver:
                     pending += more
         return seen
 
+    def _add_argument(self, name: str, *, is_path: bool, is_private: bool, is_fast: bool) -> None:
+        """Add the files that an argument of a function names. In place, only a `Path` can name a directory."""
+        if not name or "\0" in name or len(name) > _MAX_PATH_LENGTH or is_url(name):
+            return
+        if ".." in name.split("/") and not is_private:
+            name = os.path.abspath(Path(self._spec.directory or "/", name))  # noqa: PTH100
+        if name.startswith("/") and not self._is_in_directory(name):
+            if name != "/" and not f"{name}/".startswith(_VIRTUAL_DIRECTORIES):
+                self._named.append(f"{name}/" if is_path else name)
+        elif is_private or self._directory is None:
+            self._add_named([CommandWord(name)])
+        elif (name := name.removeprefix(f"{self._spec.directory}/"))[0] != "/" and "*" not in name:
+            if self._written.overlaps(name):
+                return
+            if upstream := self._select_upstream(name):
+                self._add(upstream if is_path or upstream[0][:2] == (name, "file") else ())
+            elif is_path or os.path.isfile(self._directory / name):  # noqa: PTH113 - never raises
+                self._add(self._reader.list_optional(name, self._directory / name, is_fast=is_fast))
+
     def _add_word(self, word: CommandWord) -> list[Entry]:
         """Add the files that a word names. Return those that it names directly, and not through their directory."""
         name = normalize_path(word.text)
@@ -370,9 +409,23 @@ class InputResolver:
 
 def list_job_words(spec: JobSpec) -> list[CommandWord]:
     """Return the possible paths in a job's commands and variables."""
-    commands = [command.argv for command in (spec, spec.before, spec.after) if command is not None]
+    main = spec if spec.function is None else None
+    commands = [command.argv for command in (main, spec.before, spec.after) if command is not None]
     words = [word for argv in commands for word in list_command_words(argv, spec.env)]
     return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
+
+
+def _iter_argument_texts(node: object, *, is_path: bool = False) -> Iterator[tuple[str, bool]]:
+    """Yield the strings in a function's encoded arguments, each with whether it can be a `Path`."""
+    if isinstance(node, str):
+        yield node, is_path
+    elif isinstance(node, dict) and isinstance(tag := node.get("$type"), str) and "value" in node:
+        if tag not in _OPAQUE_TAGS:
+            is_path = tag == "Path" or "pathlib:Path" in str(node.get("as"))
+            yield from _iter_argument_texts(node["value"], is_path=is_path)
+    elif isinstance(node, (list, dict)):
+        for item in node.values() if isinstance(node, dict) else node:
+            yield from _iter_argument_texts(item, is_path=is_path)
 
 
 def match_source_paths(directory: Path, pattern: str) -> list[str]:

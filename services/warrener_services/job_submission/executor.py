@@ -53,8 +53,10 @@ from warrener_services.job_submission.job_builder import apply_default_image, bu
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
+    UsedFiles,
     get_function_result,
     get_job_output,
+    get_used_files,
     raise_function_error,
     select_deciding_step,
 )
@@ -179,7 +181,7 @@ class JobExecutor:
         crash_point("worker.inputs-staged")
         if job.container is None:
             return job
-        mounts = [*job.container.mounts, *mounts]
+        mounts = [*job.container.mounts, *mounts, *self._functions.list_mounts(dispatch, spec)]
         if dispatch.is_confined:
             from warrener_services.job_submission.confinement import list_root_mounts
 
@@ -233,8 +235,8 @@ class JobExecutor:
         reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
         assignment.timeout_start_s = float("inf")
         try:
-            output = await _shield_from_stop(assignment, progress.read_with_retry(reading))
-            await _shield_from_stop(assignment, self._collect_outputs(assignment))
+            output, used = await _shield_from_stop(assignment, progress.read_with_retry(reading))
+            await _shield_from_stop(assignment, self._collect_outputs(assignment, used))
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
                 errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
@@ -251,9 +253,11 @@ class JobExecutor:
         if not self.enforces_lease and assignment.ref not in self._handles:
             report_job(assignment, JobActive("queued"))
 
-    async def _collect_outputs(self, assignment: AssignedAttempt) -> None:
+    async def _collect_outputs(self, assignment: AssignedAttempt, used: UsedFiles) -> None:
         spec, last_progress = assignment.parse_spec(JobSpec), assignment.progress
-        warnings = await self._files.collect(assignment, spec, partial(report_wait, assignment))
+        warnings = await self._files.collect(assignment, spec, partial(report_wait, assignment), used.written)
+        if spec.function is not None:
+            warnings += await self._functions.check_used_files(assignment, spec, used)
         if assignment.progress is not last_progress:  # The last message of a transfer must not stay visible.
             assignment.progress = last_progress or AttemptProgressSample(None, "", 0.0)
         for warning in warnings:
@@ -494,8 +498,8 @@ def _resolve_output(
     stderr_tail: str,
     *,
     redactor: SecretRedactor,
-) -> Json:
-    """Return a finished job's output, and record its exits and usage.
+) -> tuple[Json, UsedFiles]:
+    """Return a finished job's output and the files that its function has used, and record its exits and usage.
 
     Raises:
         TaskFailedError: If the job failed.
@@ -525,8 +529,8 @@ def _resolve_output(
     )
     has_run = isinstance(ended, JobFinished) and (not ended.parts or any(step.part == "main" for step in ended.parts))
     if spec.function is None:
-        return output
-    return get_function_result(output) if has_run else None
+        return output, UsedFiles()
+    return get_function_result(output) if has_run else None, get_used_files(output)
 
 
 async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracker, *, ended: bool = False) -> None:

@@ -1,33 +1,56 @@
-"""The worker's side of function jobs: their command, their code and their stored values.
+"""The worker's side of function jobs: their command, their code, their stored values, and the files that they use.
 
 A function job is an ordinary job whose command is `warrener.sdk.job`. The stored values in its arguments are outputs of
-upstream tasks below `.values/`, which it gets in the `support/` directory of its workspace. It writes its own large
-results to `results/.values/` there.
+upstream tasks below `.values/`, which it gets in the `support/` directory of its workspace. It writes all stored values
+of its result to `results/.values/` there, even those that it has only passed on, so its manifest is complete by itself.
+
+It also needs the workflow's code package, and this worker's copy of `warrener.sdk`, so that its environment does not
+need Warrener. A local job uses both in place. Any other job gets them as `support/code` and `support/sdk`.
 """
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import os
+import secrets
 import socket
 import sys
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
-from importlib.resources import files
+from importlib import resources
+from itertools import islice
 from pathlib import Path
+from typing import Any
 
+from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import dump_json
-from warrener.files.base import WaitReporter
-from warrener.files.manifest import Entry
+from warrener.core.shell_and_paths import is_url
+from warrener.files.base import MissingContentError, WaitReporter
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore
+from warrener.files.manifest import Entry, FileView, Manifest, PathPatterns, is_inner_path
+from warrener.files.run_files import RunFiles
+from warrener.files.workspace import format_names
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
-from warrener.sdk.encoding import VALUES_DIR, get_digest, iter_references
+from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
-from warrener.sdk.storage import ValueStore
+from warrener.sdk.storage import ValueStore, find_nested_references
+from warrener.targets.base import ContainerMount
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
+from warrener_services.job_submission.outcome import UsedFiles
 from warrener_services.job_submission.url_inputs import replace_url_arguments
 
+PRIVATE_DIRECTORY_WARNING = (
+    "it ran in a private directory with only its code, its inputs and the files that its arguments name, because its "
+    "host cannot see the workflow's directory; set workdir='private' to do so on every host"
+)
+_MAX_MATCHES = 100_000
 _ENV_VALUE_CHARS = 100_000
 """Linux limits one environment variable to 128 KiB."""
 
@@ -38,31 +61,51 @@ class FunctionJobs:
     def __init__(self, job_files: JobFiles, remote_python: str = "python3") -> None:
         self._files, self._site, self._remote_python = job_files, job_files.stores.site, remote_python
 
+    def get_support_dir(self, dispatch: Dispatch) -> Path:
+        """Return where a job finds the entries of `list_support`."""
+        return self._files.host.site.get_attempt_work_dir(dispatch.ref).absolute() / "support"
+
+    def get_values_dir(self, dispatch: Dispatch) -> Path:
+        """Return where a job stores the values of its result."""
+        return self.get_support_dir(dispatch).with_name("results") / VALUES_DIR
+
+    def get_code_dirs(self, dispatch: Dispatch, spec: JobSpec) -> dict[str, Path]:
+        """Return the directories on this host with the `sdk` and with the workflow's `code`."""
+        code_dir = self._site.get_code_dir(dispatch.project, spec.code or "none")
+        return {"sdk": (self._site.code_dir / _read_sdk()[0]).absolute(), "code": code_dir.absolute()}
+
     def build_command(self, dispatch: Dispatch, spec: JobSpec) -> JobSpec:
         """Return the spec of a function job with the command and the variables that call the function. This blocks."""
-        workspace, project_dir = (
-            self._files.host.site.get_attempt_work_dir(dispatch.ref),
-            self._files.get_project_dir(spec),
-        )
+        host, support, project_dir = self._files.host, self.get_support_dir(dispatch), self._files.get_project_dir(spec)
+        code = {n: path if host.is_local else support / n for n, path in self.get_code_dirs(dispatch, spec).items()}
         request = {
             "function": spec.function,
             "kwargs": replace_url_arguments(spec.kwargs, spec.inputs),
-            "code": str(self._site.get_code_dir(dispatch.project, spec.code or "none")),
-            "values": str(workspace / "results" / VALUES_DIR),
-            "inputs": str(workspace / "support" / VALUES_DIR),
-            "directory": project_dir and str(project_dir),
+            "code": str(code["code"]),
+            "values": str(self.get_values_dir(dispatch)),
+            "support": str(support),
+            "site": str(host.site.root.absolute()),
+            "directory": str(project_dir) if project_dir and spec.is_in_container else host.is_local and spec.directory,
             "is_private": project_dir is None,
-            "outputs": spec.outputs,
-            "watch": None,
-            "originals": {},
+            "is_strict": _lacks_project(spec, project_dir),
             "is_item": dispatch.task_name.endswith("]"),
-            "note": "",
+            "inputs": [name for name in spec.inputs if not is_url(name)],
+            "outputs": spec.outputs,
         }
         text = dump_json(request)
         parts = (text[start : start + _ENV_VALUE_CHARS] for start in range(0, len(text), _ENV_VALUE_CHARS))
         env = {**spec.env, **{f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}}
-        argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(self._site.code_dir / _read_sdk()[0]))
+        argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(code["sdk"]))
         return spec.model_copy(update={"argv": argv, "env": env})
+
+    def list_mounts(self, dispatch: Dispatch, spec: JobSpec) -> list[ContainerMount]:
+        """Return the mounts for the paths that `build_command` gives to a job. A command needs none."""
+        if spec.function is None:
+            return []
+        code_dirs = self.get_code_dirs(dispatch, spec).values() if self._files.host.is_local else ()
+        results = str(self.get_values_dir(dispatch).parent)
+        readable = (ContainerMount(path, path) for path in map(str, (self.get_support_dir(dispatch), *code_dirs)))
+        return [*readable, ContainerMount(results, results, is_writable=True)]
 
     def _choose_interpreter(self, spec: JobSpec) -> str:
         if spec.is_in_container:
@@ -75,21 +118,173 @@ class FunctionJobs:
         return path if host == socket.gethostname() and os.access(path, os.X_OK) else sys.executable
 
     async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
-        """Install a function's code, and return the entries of the stored values in its arguments."""
+        """Install a function's code, and return what the job needs in its `support/` directory.
+
+        Raises:
+            MissingContentError: If a value that has to be read here is in no store.
+            TaskFailedError: If anything else cannot be provided.
+        """
+        files, code_dirs = self._files.open(dispatch, report_wait), self.get_code_dirs(dispatch, spec)
         with translate_os_errors("cannot stage the function's code and arguments"):
             await run_in_thread(_install_sdk, self._site.code_dir)
             if spec.code is not None:
-                directory = self._site.get_code_dir(dispatch.project, spec.code)
-                await self._files.code_fetcher.install(spec.code, dispatch.code_address, report_wait, directory)
-            upstream = await self._files.open(dispatch).load(dispatch.layers)
-        digests = {get_digest(found) for value in spec.kwargs.values() for found in iter_references(value)}
-        return [*upstream.select_with_targets(f"{VALUES_DIR}/{digest}" for digest in digests)]
+                await self._files.code_fetcher.install(spec.code, dispatch.code_address, report_wait, code_dirs["code"])
+            try:
+                values = await self._list_values(dispatch, spec, files, report_wait)
+            except (SerializationError, InvalidRequestError) as error:
+                raise TaskFailedError(FailureCause.REJECTED, f"cannot get the function's arguments: {error}") from error
+            reader = SourceReader(self._files.access, files.local.digests)
+            code = [] if self._files.host.is_local else await run_in_thread(_list_code, reader, code_dirs)
+        return [Entry(VALUES_DIR, "directory", 0o755), *values, *code]
+
+    async def _list_values(
+        self, dispatch: Dispatch, spec: JobSpec, files: RunFiles, report_wait: WaitReporter
+    ) -> list[Entry]:
+        """Return the files of the stored values in a job's arguments, and of those to which they refer in turn."""
+        references = [*iter_references([*spec.kwargs.values()])]
+        upstream = await files.load(dispatch.layers) if references else FileView()
+        constants = ValueStore(self.get_code_dirs(dispatch, spec)["code"] / VALUES_DIR)
+        found: dict[str, list[Entry]] = {}
+        while pending := {digest: one for one in references if (digest := get_digest(one)) not in found}:
+            for digest, reference in pending.items():
+                if reference.keys() & {"task", "parameter"}:
+                    found[digest] = [await self._download(dispatch, reference, files.local, report_wait)]
+            found |= await run_in_thread(_select_values, pending.keys() - found.keys(), upstream, constants)
+            nested = [e for digest, one in pending.items() if one.get("nested") for e in found[digest] if e.digest]
+            await files.fetch(nested)
+            references = await run_in_thread(_read_references, nested, files.local) if nested else []
+        return [entry for entries in found.values() for entry in entries]
+
+    async def _download(
+        self, dispatch: Dispatch, reference: Mapping[str, Any], store: DirectoryStore, report_wait: WaitReporter
+    ) -> Entry:
+        """Store a task's output or a parameter that was too large for the dispatch message."""
+        digest = get_digest(reference)
+        entry = Entry(f"{VALUES_DIR}/{digest}/{CONTENT_FILE}", "file", 0o444, digest=digest)
+        if await run_in_thread(store.find_missing, [digest]):
+            query = {name: reference[name] for name in ("task", "parameter") if name in reference}
+            path = await run_in_thread(store.get_incoming_path, secrets.token_hex(16))
+            await self._files.code_fetcher.download_run_value(dispatch, query, path, report_wait)
+            try:
+                await run_in_thread(store.adopt, digest, path)
+            except DigestMismatchError:
+                message = f"the result of {query.get('task')} has changed since this task was queued; rerun this task"
+                raise TaskFailedError(FailureCause.REJECTED, message) from None
+        return entry._replace(size_bytes=(await run_in_thread(store.get_path(digest).stat)).st_size)
+
+    async def check_used_files(self, assignment: AssignedAttempt, spec: JobSpec, used: UsedFiles) -> list[str]:
+        """Record what a finished function has used besides its inputs, and return warnings for the user.
+
+        Raises:
+            TaskFailedError: If it has not got a file that plain Python would have given it.
+        """
+        dispatch, warnings = assignment.dispatch, list[str]()
+        project_dir = await run_in_thread(self._files.get_project_dir, spec)
+        if lacks_project := _lacks_project(spec, project_dir):
+            warnings.append(PRIVATE_DIRECTORY_WARNING)
+        if used.read and dispatch.is_cached:
+            warnings.append(f"not cached, because it used {format_names(used.read)}; add that to inputs")
+        assignment.is_uncacheable |= bool(used.read)
+        if assignment.files is None or not (used.read or used.written or (lacks_project and used.missed)):
+            return warnings
+        files, digest = self._files.open(dispatch), assignment.files.inputs
+        with translate_os_errors("cannot check the files that the function has used"):
+            inputs = (await files.load_manifests([digest] if digest else [], are_inputs=True)).get(digest, Manifest())
+            if lacks_project and (unknown := await run_in_thread(self._check_missed, spec, used.missed, inputs)):
+                assignment.is_uncacheable = True
+                warnings.append(f"it looked for {format_names(unknown)}; if the project has that, add it to inputs")
+            if project_dir is not None:
+                reader = SourceReader(self._files.access, files.local.digests)
+                read = await run_in_thread(_list_read_files, reader, project_dir, used)
+                _check_not_stale(read, await files.load(dispatch.layers) if read else FileView(), dispatch)
+                recorded = Manifest([*read, *inputs, *(Entry(name, "removed") for name in used.written)])
+                assignment.files = assignment.files._replace(inputs=await files.save(recorded, is_durable=False))
+        return warnings
+
+    def _check_missed(self, spec: JobSpec, patterns: Sequence[str], inputs: Manifest) -> Sequence[str]:
+        """Raise `TaskFailedError` if a pattern matches a file that was not sent. Return the unchecked patterns."""
+        try:
+            directory = self._files.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+        except TaskFailedError:
+            return patterns
+        outputs = PathPatterns(spec.outputs)
+        for pattern in filter(is_inner_path, patterns):
+            for name in islice(glob.iglob(pattern, root_dir=directory, recursive=True), _MAX_MATCHES):  # noqa: PTH207
+                path = Path(os.path.realpath(directory / name))
+                is_known = any(inputs.select(name)) or outputs.overlaps(name) or name.endswith((".py", "__pycache__"))
+                if not is_known and path.is_relative_to(directory) and not self._files.access.is_forbidden(path):
+                    raise TaskFailedError(
+                        FailureCause.REJECTED,
+                        f"the function looked for {pattern}, but {name} was not sent to its host, which cannot see the "
+                        "workflow's directory; pass it as an argument, add it to inputs, or set target='local'",
+                    )
+        return ()
+
+
+def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:
+    """Return whether a function has a private directory only because its host cannot see the workflow's."""
+    return project_dir is None and spec.workdir is None and spec.directory is not None
+
+
+def _select_values(digests: Iterable[str], upstream: FileView, constants: ValueStore) -> dict[str, list[Entry]]:
+    """Return the files of stored values. A constant needs none, because it is in the code package."""
+    found = {digest: upstream.select(f"{VALUES_DIR}/{digest}") for digest in digests}
+    if absent := [digest for digest, entries in found.items() if not entries and not constants.contains(digest)]:
+        raise SerializationError(
+            f"no upstream task has stored the value {absent[0][:12]}; rerun the one that returned it"
+        )
+    return found
+
+
+def _read_references(values: Iterable[Entry], store: DirectoryStore) -> list[dict[str, Any]]:
+    references = []
+    for entry in values:
+        try:
+            with store.open(entry.key) as descriptor, os.fdopen(descriptor, "rb", closefd=False) as file:
+                file.seek(0)
+                references += find_nested_references(file)
+        except FileNotFoundError:
+            raise MissingContentError(entry.path, [entry.task]) from None
+    return references
+
+
+def _list_code(reader: SourceReader, directories: Mapping[str, Path]) -> list[Entry]:
+    roots = {name: path.resolve() for name, path in directories.items() if path.exists()}
+    return [reader.add_digest(e) for name, root in roots.items() for e in reader.list_entries(name, root, root=root)]
+
+
+def _list_read_files(reader: SourceReader, directory: Path, used: UsedFiles) -> list[Entry]:
+    """Return the files that a function has read in place, apart from those that it has also written."""
+    entries = []
+    for name in {*used.read}.difference(used.written):
+        with suppress(OSError, ValueError):
+            entries += (
+                reader.list_optional(name, directory / name, is_fast=True) if (directory / name).is_file() else ()
+            )
+    return entries
+
+
+def _check_not_stale(read: Iterable[Entry], upstream: FileView, dispatch: Dispatch) -> None:
+    """Raise `TaskFailedError` if a function has read a file of the project instead of the output with that path."""
+    for entry in read:
+        for output in upstream.select(entry.path):
+            # Large files were not hashed, but a delivered copy has the time of the original.
+            is_same = output.digest == entry.digest or (output.size_bytes, output.mtime_ns) == (
+                entry.size_bytes,
+                entry.mtime_ns,
+            )
+            if not (is_same or output.is_in_project or output.task == dispatch.n):
+                raise TaskFailedError(
+                    FailureCause.REJECTED,
+                    f"the function read {entry.path} in the workflow's directory, which is not the {entry.path} that "
+                    "an upstream task has written; to get that one, add it to inputs",
+                )
 
 
 @cache
 def _read_sdk() -> tuple[str, dict[str, bytes]]:
     """Return a directory name for the modules that function jobs import, and their source by path."""
-    root = files("warrener")
+    root = resources.files("warrener")
     modules = {f"sdk/{file.name}": file.read_bytes() for file in (root / "sdk").iterdir() if file.name.endswith(".py")}
     modules["__init__.py"] = (root / "__init__.py").read_bytes()
     return f"sdk-{hashlib.sha256(repr(sorted(modules.items())).encode()).hexdigest()[:16]}", modules

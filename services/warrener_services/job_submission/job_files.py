@@ -30,7 +30,7 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, WaitReporter
-from warrener.files.delivery import open_delivery
+from warrener.files.delivery import STATE_DIR_NAME, open_delivery
 from warrener.files.directory_store import DigestMismatchError
 from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatterns, overlay
 from warrener.files.run_files import RunFiles, SiteFiles
@@ -279,12 +279,23 @@ class JobFiles:
         )
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
-                return self._list_mounts(dispatch, spec, entries)
+                mounts = self._list_mounts(dispatch, spec, entries, resolved.project_dir)
+                if resolved.project_dir is not None and spec.is_in_container:
+                    mounts += await run_in_thread(self._hide_own_directories, resolved.project_dir)
+                return mounts
             missing = [entry for entry in (*entries, *support) if entry.key in keys and entry.path[0] != "/"]
             await files.send(missing, self.host.get_store(dispatch.project))
         raise OSError(f"{missing[0].path} keeps disappearing from the store on {self.host.name}")
 
-    def _list_mounts(self, dispatch: Dispatch, spec: JobSpec, entries: Sequence[Entry]) -> list[ContainerMount]:
+    def _hide_own_directories(self, project_dir: Path) -> list[ContainerMount]:
+        """Return empty mounts over Warrener's state in the workflow's directory, which includes keys and secrets."""
+        own = {project_dir / STATE_DIR_NAME, *self.access.forbidden}
+        inside = {path for path in own if project_dir in path.parents and path.is_dir()}
+        return [ContainerMount(str(path), "", is_writable=True) for path in inside if inside.isdisjoint(path.parents)]
+
+    def _list_mounts(
+        self, dispatch: Dispatch, spec: JobSpec, entries: Sequence[Entry], project_dir: Path | None
+    ) -> list[ContainerMount]:
         """Return the mounts for the inputs that are outside a job's directory.
 
         An undeclared path outside the workflow's directory, such as `/etc/os-release`, means the image's file.
@@ -293,7 +304,13 @@ class JobFiles:
             return []
         declared, mounts = PathPatterns(spec.inputs), dict[str, ContainerMount]()
         for entry in entries:
-            if entry.path.startswith("../"):
+            if project_dir is not None and (path := Path(os.path.normpath(project_dir / entry.path))).is_relative_to(
+                project_dir
+            ):
+                continue
+            if project_dir is not None and entry.path.startswith("../"):
+                mounts[str(path)] = ContainerMount(str(path), entry.source)
+            elif entry.path.startswith("../"):
                 root = str(get_job_dir(self.host.site, dispatch.ref, ()))
                 mounts[root] = ContainerMount(root, root, is_writable=True)
             elif entry.path[0] == "/" and (entry.path in declared or entry.path.startswith(f"{spec.directory}/")):
@@ -301,16 +318,21 @@ class JobFiles:
                 if parent is None or (entry.source and entry.source.rpartition("/")[0] != parent.source):
                     mounts[entry.path] = ContainerMount(entry.path, entry.source)
             elif entry.path[0] != "/" and entry.kind == "file" and spec.input_mode == "symlink":
-                path = (
+                source = (
                     entry.source
                     if self.host.is_local and entry.source
                     else str(self.host.site.get_store_dir(dispatch.project))
                 )
-                mounts[path] = ContainerMount(path, path)
+                mounts[source] = ContainerMount(source, source)
         return [*mounts.values()]
 
-    async def collect(self, assignment: AssignedAttempt, spec: JobSpec, report_wait: WaitReporter) -> list[str]:
-        """Store the outputs of a successful job, set `assignment.files`, and return warnings for the user."""
+    async def collect(
+        self, assignment: AssignedAttempt, spec: JobSpec, report_wait: WaitReporter, written: Sequence[str] = ()
+    ) -> list[str]:
+        """Store the outputs of a successful job, set `assignment.files`, and return warnings for the user.
+
+        `written` has the paths to which the job itself is known to have written in place.
+        """
         dispatch = assignment.dispatch
         files = self.open(dispatch, report_wait)
         with translate_os_errors("cannot store the job's outputs"):
@@ -326,7 +348,10 @@ class JobFiles:
             digest = await files.save(outputs) if outputs else ""
             inputs, input_digest, warnings = json.loads(collected.context)
         assignment.files = TaskFiles(digest, outputs.content_digest if outputs else "", inputs, input_digest)
-        assignment.is_uncacheable |= bool(collected.changed)
+        if collected.changed:
+            project_dir = await run_in_thread(self.get_project_dir, spec)
+            own = PathPatterns(str(Path(project_dir or "/", name)) for name in written)
+            assignment.is_uncacheable |= any(path not in own for path in collected.changed)
         if collected.discarded:
             names = format_names(collected.discarded, collected.discarded_count)
             advice = "to keep a file, add it to outputs" if spec.outputs else "only files and links to them are kept"

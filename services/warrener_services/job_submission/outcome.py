@@ -103,28 +103,20 @@ def get_function_result(output: Json) -> Json:
     return output["result"]
 
 
-class UndeclaredFiles(BaseModel):
-    """The files that a job has used without declaring them, each kind as their number and the first paths.
+class UsedFiles(BaseModel):
+    """The paths that a function has used besides its inputs and outputs. See `FileWatcher.finish`."""
 
-    Attributes:
-        written: What it wrote in its private directory.
-        read: What it read in the workflow's directory.
-        missed: What it looked for in its private directory, but only the workflow's directory has.
-        listed: The patterns that it searched for on a remote target, each with its number of matches.
-    """
-
-    written: tuple[int, list[str]] = (0, [])
-    read: tuple[int, list[str]] = (0, [])
-    missed: tuple[int, list[str]] = (0, [])
-    listed: dict[str, int] = {}
+    read: list[str] = []
+    missed: list[str] = []
+    written: list[str] = []
 
 
-def get_undeclared_files(output: Json) -> UndeclaredFiles:
-    """Return the undeclared files from the output of a function job."""
+def get_used_files(output: Json) -> UsedFiles:
+    """Return the `UsedFiles` from the output of a function job."""
     with suppress(ValidationError):
-        if isinstance(output, dict) and "undeclared" in output:
-            return UndeclaredFiles.model_validate(output["undeclared"])
-    return UndeclaredFiles()
+        if isinstance(output, dict):
+            return UsedFiles.model_validate(output.get("files"))
+    return UsedFiles()
 
 
 def _check_target_failure(status: JobFinished | JobLost) -> None:

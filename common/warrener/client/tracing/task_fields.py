@@ -88,8 +88,7 @@ def build_job_fields(options: TaskOptions, placeholders: Placeholders) -> dict[s
     return software | drop_empty({
         "env": env | secrets,
         "resources": resources,
-        "target": to_json(options.get("target")),
-        "target_options": to_json(options.get("target_options")),
+        **{name: to_json(options.get(name)) for name in ("target", "target_options", "workdir", "input_mode")},
     })  # fmt: skip
 
 

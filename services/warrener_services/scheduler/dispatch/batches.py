@@ -178,6 +178,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += _serialize_package_address(tick, row, json.loads(spec))
         if row.wait_state.input_digest is not None and row.parse_spec()["data"]["cache"]["inputs"] != "fast":
             own_fields += ',"is_fast":false'
+        own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
