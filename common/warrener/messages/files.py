@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Annotated, Final, NamedTuple
 
 from pydantic import Field, StringConstraints
@@ -21,7 +22,8 @@ FILES_FIELD: Final = "files_request"
 """The field in the body of a dispatch that holds a `FilesRequest`, instead of a job or files to stage."""
 
 _ShortDigest = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")]
-_OptionalDigest = Annotated[str, StringConstraints(pattern=r"^(?:[0-9a-f]{64})?$")]
+_OPTIONAL_DIGEST_PATTERN = re.compile(r"^(?:[0-9a-f]{64})?$")
+_OptionalDigest = Annotated[str, StringConstraints(pattern=_OPTIONAL_DIGEST_PATTERN.pattern)]
 
 
 class Layer(NamedTuple):
@@ -57,7 +59,7 @@ def parse_task_files(text: str | None) -> TaskFiles:
     """Parse the `files` column of a task or a cache entry. A corrupt value refers to a manifest that no store has."""
     try:
         files = TaskFiles(*json.loads(text)) if text else TaskFiles()
-        if all(isinstance(value, str) for value in files) and len(files.outputs) in (0, len(UNKNOWN_MANIFEST)):
+        if all(isinstance(value, str) for value in files) and _OPTIONAL_DIGEST_PATTERN.fullmatch(files.outputs):
             return files
     except (ValueError, TypeError):
         pass

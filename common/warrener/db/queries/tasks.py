@@ -117,7 +117,10 @@ _LIST_COLUMNS = (
 _SELECT_SMALL = select(*_SMALL_COLUMNS)
 """A query for tasks without their `message` and `output` columns, which can be large."""
 _SELECT_FILES = select(tasks.c.n, tasks.c.files).where(
-    tasks.c.run == bindparam("run"), tasks.c.n.in_(bindparam("numbers", expanding=True)), tasks.c.files.is_not(None)
+    tasks.c.run == bindparam("run"),
+    tasks.c.n.in_(bindparam("numbers", expanding=True)),
+    tasks.c.files.is_not(None),
+    tasks.c.state == TaskState.SUCCEEDED,
 )
 _MAX_FILES_PER_QUERY = 1_000
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
@@ -390,12 +393,13 @@ class TaskQueries(BaseQueries):
         return frozenset(self._connection.scalars(select(tasks.c.n).where(tasks.c.run == run)))
 
     def filter_runs_with_success(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
-        """Return those of the runs in which a task of one of these kinds has succeeded."""
+        """Return those of the runs in which a task of one of these kinds has succeeded, other than a helper."""
         if not runs:
             return set()
         bound = build_text_parameter(self._dialect)
         query = select(tasks.c.run).join(bound.table, tasks.c.run == bound.table.c.text).distinct()
         done = query.where(tasks.c.state == TaskState.SUCCEEDED, tasks.c.kind.in_(sorted(kinds)))
+        done = done.where(tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) == 0)
         return set(self._connection.scalars(done, bound.bind_values(runs)))
 
     def list_run_scheduling_keys(self, run: RunId) -> set[SchedulingKey]:
@@ -505,7 +509,7 @@ class TaskQueries(BaseQueries):
         return self._connection.execute(query).tuples().all()
 
     def get_files(self, run: RunId, numbers: Sequence[int]) -> dict[int, str]:
-        """Return the `files` column of those of some tasks that have a value in it."""
+        """Return the `files` column of those of some tasks that have succeeded, and have a value in it."""
         return {
             n: text
             for start in range(0, len(numbers), _MAX_FILES_PER_QUERY)

@@ -172,7 +172,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += ',"is_confined":true'
     if row.first_attempt is not None:
         own_fields += f',"first_attempt":{row.first_attempt}'
-    if claim and not row.is_file_request and (layers := list_layers(tick, row)[0]):
+    if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'
     if claim and row.kind == TaskKind.JOB:
         own_fields += _serialize_package_address(tick, row, json.loads(spec))

@@ -360,7 +360,7 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
     Tasks that declare their expected run time are not added to the history.
     """
     task = qualify_workflow(row.project, row.workflow), row.history_name
-    worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S else None
+    worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S and not row.is_file_request else None
     if worker is not None and not worker.jobs_outlive_worker:
         state.fleet.get_observations(worker.pool).speeds.record(
             row.kind, worker.host, task, seconds, get_expected_s(state.history, row)

@@ -100,6 +100,7 @@ def _connect_tasks(tick: Tick, run: RunRow, graph: RunGraph, new: Sequence[TaskR
         tick.changes.tasks.new_needs.append((run.id, upstream, n, condition))
         if run.id not in tick.runs.expanded:  # Otherwise its uncommitted edges are already taken from `new_needs`.
             tick.maps.following_items[TaskRef(run.id, upstream)].append((condition, rows[n]))
+    tick.state.runs.dependency_graphs.pop(run.id, None)
     for upstream, count in Counter(edge[0] for edge in edges).items():
         row = rows[upstream]
         row.fanout += count

@@ -22,7 +22,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, LEASED_STATES, SkipReas
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
-from warrener_services.scheduler.lifecycle.helper_tasks import add_helper
+from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -118,7 +118,7 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     if builder is None or builder.state is not TaskState.SUCCEEDED or tries > row.policy.retries.count:
         return False
     helper = _load_task(tick, builder, builder.wait_state.helper)
-    if tick.can_add_tasks and (helper is None or helper.state in FINAL_TASK_STATES):
+    if can_add_helpers(tick, row.run) and (helper is None or helper.state in FINAL_TASK_STATES):
         policy = builder.policy.model_copy(update={"is_finally": False, "survives_cancel": builder.policy.is_teardown})
         spec, key = _build_spec(builder, is_pinned=True), builder.scheduling_key.planned
         helper = add_helper(tick, builder, RECREATE_SUFFIX, spec, policy, key=key)

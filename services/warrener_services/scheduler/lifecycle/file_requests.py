@@ -13,8 +13,10 @@ and everything downstream of it are then rerun with an ordinary `rerun` command.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
+from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -26,7 +28,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskF
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key
-from warrener.files.manifest import KEY_PATTERN, NO_TASK
+from warrener.files.manifest import NO_TASK
 from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, InputDigests, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
@@ -38,12 +40,14 @@ from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.helper_tasks import (
     add_file_helper,
     add_helper,
+    build_file_helper_policy,
     can_add_helpers,
     is_helper,
     load_task,
     load_tasks,
 )
-from warrener_services.scheduler.lifecycle.upstream_files import PendingMerge, list_layers
+from warrener_services.scheduler.lifecycle.upstream_files import PendingMerge, list_layers, reads_upstream_files
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 IRREPRODUCIBLE_FIELD = "irreproducible"
@@ -57,7 +61,7 @@ _MAX_REASON_LENGTH = 500
 _RECHECK_DELAY = timedelta(seconds=1)
 _RECREATE_POLICY = {
     "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
-    "is_finally": False, "sets_result": False, "abort_on": None,
+    "is_finally": False, "sets_result": False, "abort_on": None, "generates_tasks": False,
     "approve": None, "delay_s": None, "start_timeout_s": None,
 }  # fmt: skip
 """What distinguishes the policy of a recreating helper from that of its producer."""
@@ -83,7 +87,7 @@ def update_cache_entry(tick: Tick, row: TaskRow) -> None:
 
 def check_upstream_files(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task can get the files of its upstream tasks. If not, make it wait for them, or fail it."""
-    if row.kind not in (TaskKind.JOB, TaskKind.STAGE):
+    if not reads_upstream_files(row):
         return True
     try:
         if row.wait_state.missing is not None and not _provide_missing(tick, row, row.wait_state.missing):
@@ -102,7 +106,8 @@ def check_upstream_files(tick: Tick, row: TaskRow) -> bool:
 
 def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
     """Make a recreating helper wait while its environment is rebuilt, and return whether a task may proceed."""
-    if not row.tries or not is_helper(row) or (builder := load_environment_task(tick, row)) is None:
+    is_recreating = is_helper(row) and not row.is_file_request
+    if not row.tries or not is_recreating or (builder := load_environment_task(tick, row)) is None:
         return True
     if not check_environment(tick, row):
         return False
@@ -130,10 +135,14 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
         row
         for row in load_tasks(tick, helper.run, helper.wait_state.waiters)
         if row.state is TaskState.DEFERRED and row.wait_state.awaited_helper == helper.n
+        if not tick.fail_if_corrupt(row)
     ]
     for row in waiters:
         tick.update_wait_state(row, awaited_helper=None)
         tick.transition(row, TaskTransition.UNDEFER, message=None)
+        if helper.state is TaskState.EXPIRED and row.policy.start_timeout_s == helper.policy.start_timeout_s:
+            tick.transition(row, TaskTransition.EXPIRE, message=helper.message)
+    waiters = [row for row in waiters if row.state is TaskState.WAITING]
     tick.tasks.ancestors.clear()
     if helper.name.endswith(INPUTS_SUFFIX):
         _apply_answers(tick, helper, waiters)
@@ -150,22 +159,24 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
 def request_input_digests(tick: Tick, row: TaskRow, job: Mapping[str, Json], *, is_fast: bool) -> None:
     """Defer a cached job until a worker has examined its inputs. `send_input_queries` must follow in this tick."""
     if not can_add_helpers(tick, row.run):
-        tick.tasks.mark_dirty(row)
-        row.due_at = tick.now if row.run in tick.runs.expanded else tick.now + _RECHECK_DELAY
-        tick.state.schedule_poll(row.due_at)
+        _postpone(tick, row, None)
         return
     query = dump_json({"n": row.n, "job": job, "layers": list_layers(tick, row)[0], "is_fast": is_fast})
-    gpus = job.get("resources", {}).get("gpus")
-    group = (row.run, row.task_queue, row.site, row.policy.requires, row.policy.is_teardown, job.get("code"), gpus)
-    tick.tasks.input_queries.setdefault(group, []).append((row, query))
+    placement = row.task_queue, row.site, row.priority, build_file_helper_policy(row.policy)
+    group = (row.run, placement, job.get("code"), job.get("resources", {}).get("gpus"))
+    tick.tasks.input_queries[row.ref] = row, group, query
     tick.transition(row, TaskTransition.DEFER, wait_type=DeferredWaitType.CACHE, message=CHECKING_CACHE, due_at=None)
 
 
 def send_input_queries(tick: Tick) -> None:
     """Add the helpers that answer this tick's requests for the digests of inputs."""
-    groups, tick.tasks.input_queries = tick.tasks.input_queries, {}
+    groups: dict[tuple[Any, ...], list[tuple[TaskRow, str]]] = {}
+    for row, group, query in tick.tasks.input_queries.values():
+        if row.wait_type is DeferredWaitType.CACHE:
+            groups.setdefault(group, []).append((row, query))
+    tick.tasks.input_queries.clear()
     for (*_, code, gpus), queries in groups.items():
-        pending = [(row, query) for row, query in reversed(queries) if row.wait_type is DeferredWaitType.CACHE]
+        pending = queries[::-1]
         while pending:
             batch, size_bytes = [pending.pop()], 0
             while pending and len(batch) < _MAX_BATCH_QUERIES:
@@ -209,12 +220,13 @@ def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> N
 
 
 def _start_merge(tick: Tick, row: TaskRow, merge: PendingMerge) -> TaskRow:
-    merged = getattr(merge.owner.wait_state, merge.field) or MergedManifest()
+    owner = tick.tasks.get_current(merge.owner)
+    merged = getattr(owner.wait_state, merge.field) or MergedManifest()
     helper = load_task(tick, row.run, merged.helper)
     if helper is None or helper.state in FINAL_TASK_STATES:
-        spec = {FILES_FIELD: {"merge": {"layers": merge.layers}}, "result": [merge.owner.n, merge.field, merge.end]}
+        spec = {FILES_FIELD: {"merge": {"layers": merge.layers}}, "result": [owner.n, merge.field, merge.end]}
         helper = add_file_helper(tick, row, MERGE_SUFFIX, spec)
-        tick.update_wait_state(merge.owner, **{merge.field: MergedManifest(merged.count, merged.manifest, helper.n)})
+        tick.update_wait_state(owner, **{merge.field: MergedManifest(merged.count, merged.manifest, helper.n)})
     return helper
 
 
@@ -222,7 +234,7 @@ def _apply_merge(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> Non
     n, field, end = helper.parse_spec().get("result", (None, "", 0))
     owner, output = load_task(tick, helper.run, n), json.loads(helper.output or "null")
     tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)
-    if isinstance(output, str) and KEY_PATTERN.fullmatch(output):
+    if isinstance(output, str) and re.fullmatch(r"[0-9a-f]{64}", output):
         if owner is not None and (getattr(owner.wait_state, field) or MergedManifest()).helper == helper.n:
             tick.update_wait_state(owner, **{field: MergedManifest(end, output)})
         return
@@ -243,7 +255,7 @@ def handle_missing_files(tick: Tick, row: TaskRow, report: AttemptReport) -> boo
     The attempt does not count against the task's retries.
     """
     tasks = _parse_task_numbers(report.output)
-    if not tasks or row.state is TaskState.CANCELLING or row.kind not in (TaskKind.JOB, TaskKind.STAGE):
+    if not tasks or row.state is TaskState.CANCELLING or not reads_upstream_files(row):
         return False
     name = to_single_line(report.message, _MAX_REASON_LENGTH)
     _record_missing(tick, row, row, tasks, name)
@@ -259,12 +271,10 @@ def _parse_task_numbers(output: Json) -> list[int]:
 
 def _record_missing(tick: Tick, row: TaskRow, finder: TaskRow, tasks: Sequence[int], name: str) -> None:
     missing = MissingFiles(tuple(tasks), name, finder.dispatched_at or tick.now)
-    tick.update_wait_state(row, missing=missing, missing_rounds=row.wait_state.missing_rounds + 1)
+    tick.update_wait_state(row, missing=missing, missing_rounds=row.wait_state.missing_rounds + 1, merged_inputs=None)
     for producer in load_tasks(tick, row.run, tasks):
         if producer.for_each:  # It is merged again.
             tick.update_wait_state(producer, merged_outputs=None)
-    if NO_TASK in tasks or not name:
-        tick.update_wait_state(row, merged_inputs=None)
     tick.tasks.ancestors.clear()
 
 
@@ -324,7 +334,7 @@ def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow 
         if helper.state is TaskState.SUCCEEDED and _get_output_digest(helper) != _get_output_digest(producer):
             tick.tasks.set_flag(producer, TaskFlag.IRREPRODUCIBLE)
     is_cacheable = "cache" in producer.parse_spec().get("data", ()) or producer.policy.has_temporary_outputs
-    if producer.kind != TaskKind.JOB or not is_cacheable:
+    if producer.kind != TaskKind.JOB or not is_cacheable or producer.policy.repeats or find_row_fault(producer):
         raise _build_lost_error(row, producer, missing, "is missing or damaged, and that task is not cached")
     if producer.wait_state.recreations >= _MAX_RECREATIONS:
         raise _build_lost_error(row, producer, missing, "keeps disappearing from its store")
@@ -363,7 +373,8 @@ def _request_rerun(tick: Tick, row: TaskRow, producer: TaskRow) -> None:
 def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow:
     key = producer.scheduling_key.planned
     key = key._replace(limits=tuple(use for use in key.limits if use.keep == KEEP_FOR_ATTEMPT))
-    policy, spec = producer.policy.model_copy(update=_RECREATE_POLICY), parse_unresolved_spec(producer)
+    policy = producer.policy.model_copy(update=_RECREATE_POLICY | {"survives_cancel": reader.policy.is_teardown})
+    spec = parse_unresolved_spec(producer)
     if producer.templated:
         results, budget = tick.get_upstream_results(producer.run, spec), tick.cost.new_evaluation_budget()
         spec = resolve_spec(spec, results, attempt=max(1, producer.attempt), eval_budget=budget)
@@ -386,3 +397,5 @@ def _apply_recreation(tick: Tick, helper: TaskRow) -> None:
     if _get_output_digest(helper) == _get_output_digest(producer):
         producer.files = helper.files  # The contents may be in another store now, and the old manifest may be gone.
         update_cache_entry(tick, producer)
+        if (map_task := load_task(tick, producer.run, producer.parent)) and map_task.wait_state.merged_outputs:
+            tick.update_wait_state(map_task, merged_outputs=None)

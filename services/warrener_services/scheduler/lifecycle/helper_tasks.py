@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from typing import Any
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import DELETE_SUFFIX, TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener_services.scheduler.tick.tick import Tick
 
-_PLACEMENT_FIELDS = ("requires", "on_site_lost", "run_site", "allows_cross_site", "is_confinable", "outer_workflows")
+_INHERITED_FIELDS = (
+    "requires", "on_site_lost", "run_site", "allows_cross_site", "is_confinable", "outer_workflows", "task_class",
+    "start_timeout_s", "start_timeout_from",
+)  # fmt: skip
 
 
 def is_helper(row: TaskRow) -> bool:
@@ -38,18 +43,23 @@ def load_task(tick: Tick, run: RunId, n: int | None) -> TaskRow | None:
 
 def can_add_helpers(tick: Tick, run: RunId) -> bool:
     """Return whether the numbers of a run's tasks are known, which they are not while its tasks are being stored."""
-    is_stored = tick.runs.read_many({run})[run].state != RunState.ACCEPTED and run not in tick.runs.expanded
-    return is_stored and tick.can_add_tasks
+    return tick.can_add_tasks and tick.runs.read_many({run})[run].state != RunState.ACCEPTED
 
 
-def add_file_helper(tick: Tick, parent: TaskRow, suffix: str, spec: Mapping[str, Json]) -> TaskRow:
-    """Add a ready task with a `FilesRequest`, for a worker that could also run `parent`."""
-    policy = TaskPolicy(
+@lru_cache(maxsize=256)
+def build_file_helper_policy(parent: TaskPolicy) -> TaskPolicy:
+    """Return the policy of a helper that works on files for a task. Tasks with equal results can share a helper."""
+    return TaskPolicy(
         allow_failure=True,
-        survives_cancel=parent.policy.is_teardown or suffix == DELETE_SUFFIX,
+        survives_cancel=parent.is_teardown,
         expected_duration_s=0.1,  # This also keeps it out of the parent's history of run times.
-        **{name: getattr(parent.policy, name) for name in _PLACEMENT_FIELDS},
+        **{name: getattr(parent, name) for name in _INHERITED_FIELDS},
     )
+
+
+def add_file_helper(tick: Tick, parent: TaskRow, suffix: str, spec: Mapping[str, Json], **changes: Any) -> TaskRow:
+    """Add a ready task with a `FilesRequest`, for a worker that could also run `parent`. `changes` amend its policy."""
+    policy = build_file_helper_policy(parent.policy).model_copy(update=changes)
     helper = add_helper(tick, parent, suffix, spec, policy, key=SchedulingKey(parent.task_queue, site=parent.site))
     helper.kind = parent.kind
     tick.make_ready(helper, TaskTransition.NEEDS_MET)

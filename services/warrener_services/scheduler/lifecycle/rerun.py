@@ -14,7 +14,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES, RunTransition
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import DELETE_SUFFIX, TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
@@ -163,12 +163,18 @@ class RunGraph:
         return [
             row
             for n, row in self.rows.items()
-            if (n in rerun and _is_active(row)) or (row.state not in FINAL_TASK_STATES and self._belongs_to(row, rerun))
+            if (n in rerun and _is_active(row))
+            or (row.state not in FINAL_TASK_STATES and self._belongs_to(row, rerun) and not _is_query(row))
         ]
 
     def _belongs_to(self, row: TaskRow, tasks: Collection[int]) -> bool:
         """Return whether a task is an item or a helper of one of these tasks, or a helper of such an item."""
         return row.parent is not None and (row.parent in tasks or self.rows[row.parent].parent in tasks)
+
+
+def _is_query(row: TaskRow) -> bool:
+    """Return whether a helper only reads files. A rerun lets it finish, because other tasks may be waiting for it."""
+    return row.is_file_request and not row.name.endswith(DELETE_SUFFIX)
 
 
 def _is_active(row: TaskRow) -> bool:
@@ -336,7 +342,7 @@ def reopen_tasks(
     )
     replaced = relisted & rerun
     not_done = graph.unsuccessful | {n for n, row in rows.items() if row.state not in FINAL_TASK_STATES}
-    dropped_items = {n for n in not_done if rows[n].parent in replaced}
+    dropped_items = {n for n in not_done if rows[n].parent in replaced and not _is_query(rows[n])}
     # A task that still needs the temporary files gets a new helper.
     dropped_items |= {n for n, row in rows.items() if is_helper(row) and row.state in _UNSUCCESSFUL_STATES}
     for n in (n for n in graph.irreproducible if rows[n].parent in replaced):

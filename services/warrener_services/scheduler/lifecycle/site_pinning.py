@@ -102,8 +102,8 @@ def unpin_lost_runs(tick: Tick) -> None:
     lost = tick.attempts.runs_with_losses & tick.state.runs.sites.keys()
     if not lost:
         return
-    pinned = {row.run for row in tick.state.attempts.in_flight.values() if row.run in lost and uses_run_directory(row)}
-    pinned |= {row.run for row in tick.tasks.finished if row.state is TaskState.SUCCEEDED and uses_run_directory(row)}
+    pinned = {row.run for row in tick.state.attempts.in_flight.values() if row.run in lost and _has_files_at_site(row)}
+    pinned |= {row.run for row in tick.tasks.finished if _has_files_at_site(row)}
     pinned |= tick.tx.tasks.filter_runs_with_success(lost - pinned, SITE_BOUND_KINDS)
     for run_id in sorted(lost - pinned):
         run = tick.runs.get_for_update(run_id)
@@ -114,9 +114,7 @@ def unpin_lost_runs(tick: Tick) -> None:
 def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
     """Unpin a run from its site if no worker is available there and no in-flight or succeeded task has files there."""
     location = tick.state.runs.sites.get(run.id)
-    if location is None or any(
-        uses_run_directory(row) and row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) for row in rows
-    ):
+    if location is None or any(map(_has_files_at_site, rows)):
         return
     if not any(
         tick.state.fleet.is_at(worker, location)
@@ -124,6 +122,10 @@ def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None
         for worker in tick.state.fleet.list_available_for(run.project, task_queue, tick.now)
     ):
         _unpin(tick, run)
+
+
+def _has_files_at_site(row: TaskRow) -> bool:
+    return row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) and uses_run_directory(row) and not row.is_file_request
 
 
 def uses_run_directory(row: TaskRow) -> bool:

@@ -16,12 +16,14 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import FILES_FIELD, parse_task_files
 from warrener.workflows.planning.run_admission import get_run_context
-from warrener_services.scheduler.lifecycle.helper_tasks import add_file_helper, is_helper
+from warrener_services.scheduler.lifecycle.helper_tasks import add_file_helper, can_add_helpers, is_helper, load_tasks
 from warrener_services.scheduler.lifecycle.maps import get_map_row
 from warrener_services.scheduler.state.runs import TemporaryFileGraph
 from warrener_services.scheduler.tick.tick import Tick
 
 _DONE_STATES = (TaskState.SUCCEEDED, TaskState.SKIPPED)
+_WAIT_FOR_WORKER_S = 60.0
+"""How long a deletion holds up its run if the producer's target has no worker any more. The files then stay."""
 
 
 def delete_temporary_outputs(tick: Tick, finished: Sequence[TaskRow]) -> None:
@@ -31,7 +33,7 @@ def delete_temporary_outputs(tick: Tick, finished: Sequence[TaskRow]) -> None:
         is_relevant = (
             row.policy.has_temporary_outputs or row.policy.reads_temporary_files or row.name.endswith(RECREATE_SUFFIX)
         )
-        if not is_relevant or row.state not in _DONE_STATES or not tick.can_add_tasks:
+        if not is_relevant or row.state not in _DONE_STATES or not can_add_helpers(tick, row.run):
             continue
         if row.run not in runs:
             runs[row.run] = _RunFiles(tick, tick.runs.read_many({row.run})[row.run])
@@ -40,11 +42,17 @@ def delete_temporary_outputs(tick: Tick, finished: Sequence[TaskRow]) -> None:
                 tick.tasks.set_flag(producer, TaskFlag.TEMPORARY_DELETED)
                 manifest = parse_task_files(producer.files).outputs
                 # If both results are cached, the run that computed them has deleted the files.
-                if manifest and TaskFlag.CACHE_HIT not in producer.flags & row.flags:
-                    helper = add_file_helper(
-                        tick, producer, DELETE_SUFFIX, {FILES_FIELD: {"delete_temporary": manifest}}
-                    )
-                    tick.update_wait_state(producer, helper=helper.n)
+                if manifest and (runs[row.run].has_run(producer) or runs[row.run].has_run(row)):
+                    _start_deleting(tick, producer, manifest)
+
+
+def _start_deleting(tick: Tick, producer: TaskRow, manifest: str) -> None:
+    has_worker = tick.state.fleet.list_available_for(producer.project, producer.task_queue, tick.now)
+    helper = add_file_helper(
+        tick, producer, DELETE_SUFFIX, {FILES_FIELD: {"delete_temporary": manifest}}, survives_cancel=True,
+        start_timeout_s=None if has_worker else _WAIT_FOR_WORKER_S, start_timeout_from="ready",
+    )  # fmt: skip
+    tick.update_wait_state(producer, helper=helper.n)
 
 
 def _is_producer(row: TaskRow) -> bool:
@@ -57,17 +65,16 @@ class _RunFiles:
     def __init__(self, tick: Tick, run: RunRow) -> None:
         self._tick, self.run = tick, run
         self._graph = _load_graph(tick, run)
-        self._rows: dict[int, TaskRow | None] = {}
+        self._rows: dict[int, TaskRow] = {}
         self._is_read: dict[int, bool] = {}
+        self._has_run: dict[int, bool] = {}
         self._swept: set[str] = set()
 
     def load(self, numbers: Sequence[int]) -> list[TaskRow]:
         """Return the current rows of those of these tasks that exist."""
-        tasks, refs = self._tick.tasks, [TaskRef(self.run.id, n) for n in numbers]
-        unknown = [ref for ref in refs if ref.n not in self._rows and tasks.get_changed(ref) is None]
-        stored = self._tick.tx.tasks.load(unknown) if unknown else {}
-        self._rows |= {ref.n: tasks.get_current(stored[ref]) if ref in stored else None for ref in unknown}
-        return [row for ref in refs if (row := tasks.get_changed(ref) or self._rows[ref.n]) is not None]
+        unknown = [n for n in numbers if n not in self._rows]
+        self._rows |= {row.n: row for row in load_tasks(self._tick, self.run.id, unknown)}
+        return [self._tick.tasks.get_current(self._rows[n]) for n in numbers if n in self._rows]
 
     def get(self, n: int | None) -> TaskRow | None:
         return None if n is None else next(iter(self.load([n])), None)
@@ -110,6 +117,15 @@ class _RunFiles:
             writers = self._graph.writers.get(name, {})
             pending += (writer for writer, is_same_item in writers.items() if is_same_item or index is None)
 
+    def has_run(self, row: TaskRow) -> bool:
+        """Return whether a finished task, or any of its items, was executed."""
+        if row.n not in self._has_run:
+            rows = self._list_rows(row.name, None) if row.for_each else [row]
+            self._has_run[row.n] = any(
+                r.state is TaskState.SUCCEEDED and TaskFlag.CACHE_HIT not in r.flags for r in rows
+            )
+        return self._has_run[row.n]
+
     def is_needed(self, producer: TaskRow) -> bool:
         """Return whether the temporary outputs of a producer may still be read, or are being worked on."""
         helper = self.get_helper(producer)
@@ -142,7 +158,7 @@ class _RunFiles:
 
 
 def _load_graph(tick: Tick, run: RunRow) -> TemporaryFileGraph:
-    """Return who reads whose temporary outputs in a run. This comes from its plan, which a revision can change."""
+    """Return who reads whose temporary outputs in a run. This comes from its plan, which generated tasks can extend."""
     known = tick.state.runs.temporary_graphs
     if (graph := known.get(run.id)) is not None and graph.source == (run.digest, run.params):
         return graph

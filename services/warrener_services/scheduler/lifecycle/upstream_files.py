@@ -11,9 +11,8 @@ from collections.abc import Iterable, Mapping
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.files.layers import DependencyGraph
@@ -44,12 +43,19 @@ class _Ancestors(NamedTuple):
     merges: list[PendingMerge]
 
 
+def reads_upstream_files(row: TaskRow) -> bool:
+    """Return whether a task can get the outputs of its upstream tasks."""
+    return row.kind in (TaskKind.JOB, TaskKind.STAGE) and not row.is_file_request
+
+
 def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerge]]:
     """Return the layers of a task, and the merges that are missing for them. Each of those is an unknown manifest."""
-    if row.kind not in (TaskKind.JOB, TaskKind.STAGE) or not tick.runs.read_many({row.run})[row.run].has_files:
+    if not reads_upstream_files(row) or not tick.runs.read_many({row.run})[row.run].has_files:
         return [], []
     task = (load_task(tick, row.run, row.parent) if is_helper(row) else None) or row
-    if task.parent is None:
+    if task.parent is None and _is_known_root(tick, task):
+        ancestors, index = _Ancestors([], []), -1
+    elif task.parent is None:
         ancestors, index = _list_ancestors(tick, task.ref), -1
     else:
         if (parent := TaskRef(row.run, task.parent)) not in tick.tasks.ancestors:
@@ -76,8 +82,16 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
     return layers, merges
 
 
+def _is_known_root(tick: Tick, task: TaskRow) -> bool:
+    """Return whether a task has no upstream tasks, if that saves loading the graph. Drivers add many such tasks."""
+    if task.run in tick.state.runs.dependency_graphs or task.policy.is_finally:
+        return False
+    has_new_edges = any(edge[0] == task.run for edge in tick.changes.tasks.new_needs)
+    return not has_new_edges and not tick.tx.tasks.list_needs(task.ref)
+
+
 def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
-    graph = _get_graph(tick, ref)
+    graph = _get_graph(tick, ref.run)
     upstream = graph.list_upstream(ref.n)
     numbers = [task.n for task in upstream]
     maps, manifests = (
@@ -123,25 +137,24 @@ def _load_maps(tick: Tick, run: RunId, numbers: Iterable[int]) -> dict[int, MapT
 
 
 def _load_manifests(tick: Tick, run: RunId, numbers: Iterable[int]) -> Mapping[int, str]:
-    """Return the manifests of those of some tasks that have outputs."""
+    """Return the manifests of those of some tasks that have succeeded with outputs."""
     changed = {n: tick.tasks.get_changed(TaskRef(run, n)) for n in numbers}
     texts = tick.tx.tasks.get_files(run, [n for n, row in changed.items() if row is None])
-    texts |= {n: row.files for n, row in changed.items() if row is not None and row.files}
+    texts |= {
+        n: row.files for n, row in changed.items() if row is not None and row.files and row.state is TaskState.SUCCEEDED
+    }
     return {n: manifest for n, text in texts.items() if (manifest := parse_task_files(text).outputs)}
 
 
-def _get_graph(tick: Tick, ref: TaskRef) -> DependencyGraph:
-    """Return the dependencies between the tasks of a run, without map items. They change only if tasks are added."""
-    run, known = tick.runs.read_many({ref.run})[ref.run], tick.state.runs.dependency_graphs
-    if (found := known.get(run.id)) is not None and found[0] == run.digest and ref.n in found[1].positions:
-        return found[1]
-    rows = {row.n: row for row in tick.tx.tasks.list_top_level(run.id)}
-    rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run.id) if row.parent is None}
+def _get_graph(tick: Tick, run: RunId) -> DependencyGraph:
+    """Return the dependencies between the tasks of a run, without map items. They are kept until tasks are added."""
+    if (graph := tick.state.runs.dependency_graphs.get(run)) is not None:
+        return graph
+    rows = {row.n: row for row in tick.tx.tasks.list_top_level(run)}
+    rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run) if row.parent is None}
     edges = [
-        *tick.tx.tasks.list_top_level_needs(run.id),
-        *(e[1:] for e in tick.changes.tasks.new_needs if e[0] == run.id),
+        *tick.tx.tasks.list_top_level_needs(run),
+        *(e[1:] for e in tick.changes.tasks.new_needs if e[0] == run),
     ]
-    graph = DependencyGraph.from_rows(rows.values(), edges)
-    if run.state != RunState.ACCEPTED:  # A large run starts before all of its tasks are stored.
-        known[run.id] = run.digest, graph
+    graph = tick.state.runs.dependency_graphs[run] = DependencyGraph.from_rows(rows.values(), edges)
     return graph

@@ -156,8 +156,7 @@ class UnfinishedRuns:
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
     """The results so far of submissions that span several ticks, keyed by message body."""
-    dependency_graphs: dict[RunId, tuple[str, DependencyGraph]] = field(default_factory=dict)
-    """The graph of each run, with the digest of the definition that the run had when it was read."""
+    dependency_graphs: dict[RunId, DependencyGraph] = field(default_factory=dict)
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
     overdue_drivers: set[RunId] = field(default_factory=set)
     """The runs whose driver is in the grace period after its lease."""

@@ -213,6 +213,8 @@ class TickOutbox:
         self._extra_fields[row.ref] = f',"{field}":{value}'
 
     def add_task_event(self, row: TaskRow) -> None:
+        if row.is_file_request:
+            return
         extra_fields = f',"message":{json.dumps(row.message[:200])}' if row.message else ""
         if row.cause and row.cause in _EVENT_CAUSES.get(row.state, ()):
             extra_fields += f',"cause":"{row.cause}"'

@@ -38,8 +38,8 @@ class TickTasks:
         """The tasks that became ready after their start deadline, each with the name of its last dependency."""
         self.new_helpers: dict[RunId, list[TaskRow]] = {}
         """The helper tasks that this tick has added, in ascending order."""
-        self.input_queries: dict[tuple[Any, ...], list[tuple[TaskRow, str]]] = {}
-        """The jobs that wait for the digests of their inputs, with their queries, by the workers that can answer."""
+        self.input_queries: dict[TaskRef, tuple[TaskRow, tuple[Any, ...], str]] = {}
+        """The jobs that wait for the digests of their inputs, each with the key of its batch and its query."""
         self.ancestors: dict[TaskRef, Any] = {}
         """The upstream manifests of the maps whose items have needed them in this tick."""
         self.await_tickets: dict[tuple[RunId, LastAwaitRecord], str] = {}

@@ -338,6 +338,7 @@ class Tick:
         """
         self.runs.mark_dirty(run)
         self.runs.expanded.add(run.id)
+        self.state.runs.dependency_graphs.pop(run.id, None)
         self.changes.tasks.new_needs.extend(needs)
         for row in tasks:
             self.tasks.new[row.ref] = row
