@@ -17,6 +17,7 @@ from tests.simulation.faults import FaultRates
 from tests.simulation.loop import CURRENT_PROCESS, SimLoop, SimProcess
 from tests.simulation.trace import Trace
 from tests.support.random_workflows import make_item_page
+from tests.support.scheduler_harness import NO_FILES, answer_file_request
 from tests.support.spool import MemorySpool
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
@@ -24,6 +25,7 @@ from warrener.core.pools import DEFAULT_POOL, get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import FILES_FIELD
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.persistence.spool import SpooledReport
 
@@ -353,6 +355,11 @@ class SimJobExecutor:
         self._runners, self._site, self._loop, self._rng = runners, site, loop, rng
 
     async def execute(self, assignment: AssignedAttempt) -> Any:
+        if FILES_FIELD in assignment.dispatch.body:
+            await asyncio.sleep(self._rng.choice((0.0, 0.02, 1.5)))
+            if self._rng.random() < 0.05:
+                raise TaskFailedError(FailureCause.ERROR, "it could not read the files")
+            return answer_file_request(assignment.dispatch)
         job = self._runners.jobs.get(assignment.ref)  # A previous worker instance may have started the job.
         try:
             await self._disk()
@@ -366,6 +373,7 @@ class SimJobExecutor:
             raise
         match job.ended:
             case "success":
+                assignment.files = NO_FILES
                 return job.output
             case "exit":
                 raise TaskFailedError(FailureCause.EXIT, "it ended with code 3", exit_code=FAILING_EXIT)

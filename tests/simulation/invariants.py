@@ -171,7 +171,7 @@ class InvariantChecker:
         if task.state is TaskState.SUCCEEDED and (task.message or "").startswith("cache hit"):
             if json.loads(task.output) not in self._executions.results:
                 self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
-        elif task.state is TaskState.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.is_item_reader:
+        elif task.state is TaskState.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.is_internal:
             ref = AttemptRef(RunId(task.run), task.n, task.attempt)
             output = json.loads(task.output or "null")
             if output not in (MANUAL_OUTPUT, *self._executions.outputs.get(ref, ())):

@@ -80,7 +80,7 @@ class WorkflowSemanticsChecker:
         top, active = self._get_definition(run.id), Counter[tuple[str, int | None]]()
         for task in own.values():
             has_child = any(child.state not in FINAL_RUN_STATES for child in self._list_child_runs(task))
-            if (task.state in IN_FLIGHT_STATES or has_child) and not task.is_item_reader:
+            if (task.state in IN_FLIGHT_STATES or has_child) and not task.is_internal:
                 task_spec = self._get_task_spec(task)
                 active["the run", top.get("max_parallel")] += 1
                 if "group" in task_spec:
@@ -199,7 +199,7 @@ class WorkflowSemanticsChecker:
 
     def _get_task_spec(self, task: TaskSnapshot) -> dict[str, Any]:
         task_spec: dict[str, Any] = self._get_definition(task.run)["tasks"].get(self._get_map_or_task(task).name, {})
-        return {} if task.is_item_reader else task_spec
+        return {} if task.is_internal else task_spec
 
     def _list_child_runs(self, task: TaskSnapshot) -> list[RunSnapshot]:
         return [run for run in self._runs.values() if run.parent == task.run and run.parent_n == task.n]

@@ -70,8 +70,8 @@ class TaskSnapshot:
         return '"is_finally"' in self.policy
 
     @property
-    def is_item_reader(self) -> bool:
-        """Whether this task reads the item file of a map."""
+    def is_internal(self) -> bool:
+        """Whether this task reads the item file of a map, or works on the files of other tasks."""
         return self.name.endswith("[]")
 
     @property

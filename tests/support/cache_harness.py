@@ -8,6 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
+from warrener_services.job_submission.file_stager import JobFileStager
+
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import make_job_worker
 from warrener.api.tasks import TaskView
@@ -22,8 +25,6 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import run_temporary_request
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
-from warrener_services.job_submission.file_stager import JobFileStager
 
 
 class CacheHarness(EventsHarness):

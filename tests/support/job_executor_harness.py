@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
+from warrener_services.job_submission.file_stager import JobFileStager
 
 from tests.support.attempts import get_command_pid
 from tests.support.waiting import wait_until
@@ -22,7 +23,6 @@ from warrener.targets.local import LocalTarget
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.file_stager import JobFileStager
 
 
 class JobExecutorHarness:

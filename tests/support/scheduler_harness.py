@@ -49,6 +49,7 @@ from warrener.messages.dispatches import (
     WorkerSlotLimit,
 )
 from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
+from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
 from warrener.messages.heartbeats import Heartbeat, HeartbeatAttempt, HeartbeatRequest
 from warrener.messages.reports import AttemptClaim, AttemptOutcome, AttemptReport, ClaimBatch, ReportBatch
 from warrener.messages.signing import (
@@ -76,6 +77,8 @@ LEASE = timedelta(seconds=30)
 DISPATCH_TIMEOUT = timedelta(seconds=60)
 WORKER_DEAD_AFTER_S = LEASE.total_seconds() + 6
 """A worker that sends no heartbeat for this long loses its attempts."""
+NO_FILES = TaskFiles(input_digest="0")
+"""What a fake job has written and read."""
 
 
 def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -224,9 +227,16 @@ class FakeWorker:
             "attempt": attempt.attempt,
             "token": attempt.token,
             "outcome": outcome,
+            "files": NO_FILES if self.kind is TaskKind.JOB else None,
             **more,
         }
         return ReportBatch(worker=self.name, instance_id=self.instance_id, reports=[AttemptReport(**report)])
+
+
+def answer_file_request(dispatch: Dispatch) -> Any:
+    """Return the output of a helper task, for a worker whose jobs have no inputs."""
+    request = FilesRequest.model_validate(dispatch.body[FILES_FIELD])
+    return "f" * 64 if request.merge else [{"n": query.n, "digest": NO_FILES.input_digest} for query in request.queries]
 
 
 def make_job_worker(name: str, *, slots: int = 1, instance_id: str = "b1") -> FakeWorker:
@@ -235,7 +245,12 @@ def make_job_worker(name: str, *, slots: int = 1, instance_id: str = "b1") -> Fa
 
 
 class SchedulerHarness:
-    """A scheduler engine with its inputs and outputs. `dispatches`, `events` and `routes` record what it published."""
+    """A scheduler engine with its inputs and outputs. `dispatches`, `events` and `routes` record what it published.
+
+    The workers answer requests for work on files by themselves, as if no job had any inputs. Those are not recorded.
+    """
+
+    answers_file_requests = True
 
     def __init__(self, *, seed: int = 1, shards: int = SHARDS, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         rng = Random(seed)
@@ -258,6 +273,7 @@ class SchedulerHarness:
         self.evicted_instances: list[InstanceId] = []
         """The worker instances that were told to exit because another instance has the same name."""
         self._heartbeat_requested: list[FakeWorker] = []
+        self._file_requests: list[tuple[str, Dispatch]] = []
         self.homes: list[int | None] = []
         self.alerts: list[Alert] = []
         self.effects = PostCommitActions()
@@ -315,6 +331,8 @@ class SchedulerHarness:
         if self._heartbeat_requested:
             requested_workers, self._heartbeat_requested = self._heartbeat_requested, []
             self.deliver(*(worker.heartbeat() for worker in requested_workers))
+        while self._file_requests:
+            self._answer_file_request(*self._file_requests.pop(0))
         if effects.postponed:
             self.deliver(*effects.postponed)
         if effects.needs_rebalance:
@@ -325,6 +343,14 @@ class SchedulerHarness:
         ):
             self.deliver()
         return effects
+
+    def _answer_file_request(self, routing_key: str, dispatch: Dispatch) -> None:
+        eligible = (worker for worker in self.workers.values() if worker.kind == dispatch.task_kind)
+        worker = self.workers.get(routing_key.removeprefix("worker.")) or next(eligible)
+        self.deliver(worker.claim(dispatch))
+        for grant in [grant for grant in worker.grants if grant.ref == dispatch.ref]:
+            worker.grants.remove(grant)
+            self.deliver(worker.report(grant, output=answer_file_request(dispatch)))
 
     def rebalance_limits(self) -> None:
         """Request larger allocations of the limits that tasks wait for, as the scheduler loop does between ticks."""
@@ -385,6 +411,9 @@ class SchedulerHarness:
         match body:
             case DispatchBatch():
                 self.config.keys.signer.get_verifier().verify(message.body, message.headers[SIGNATURE_HEADER])
+                if self.answers_file_requests and FILES_FIELD in body.dispatches[0].body:
+                    self._file_requests.append((message.routing_key, body.dispatches[0]))
+                    return
                 self.dispatches += body.dispatches
                 self.homes.append(body.report_shard)
                 self.routes.append(

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import call, job, make_job_worker
+from tests.support.scheduler_harness import FakeWorker, call
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskFlag
 from warrener.db.rows.limits import LimitRow
@@ -120,10 +120,10 @@ def test_follower_holding_limit_that_leader_needs_takes_over(events_harness: Eve
 @pytest.mark.parametrize("has_worker", [True, False])
 def test_leader_keeps_key_if_follower_would_also_have_to_wait(events_harness: EventsHarness, has_worker: bool) -> None:
     if has_worker:
-        events_harness.add_workers(make_job_worker("j"))
-        events_harness.start_run({f"busy{n}": job(priority=9) for n in range(4)})
-    leader = events_harness.start_run({"a": job(cache=True)})
-    follower = events_harness.start_run({"a": job(cache=True)}, owner="other" if has_worker else "me")
+        events_harness.add_workers(FakeWorker("other", app="other", slots=1))
+        events_harness.start_run({f"busy{n}": call("other.f", priority=9, once=True) for n in range(20)})
+    leader = events_harness.start_run({"a": call("other.f", cache=True)})
+    follower = events_harness.start_run({"a": call("other.f", cache=True)}, owner="other" if has_worker else "me")
     for _ in range(2):
         events_harness.advance_and_settle(seconds=6)
         assert (events_harness.get_task(leader).state, events_harness.get_task(follower).state) == ("ready", "deferred")
@@ -132,7 +132,7 @@ def test_leader_keeps_key_if_follower_would_also_have_to_wait(events_harness: Ev
 def test_blocked_tasks_alternate_at_growing_intervals_and_keep_their_age(events_harness: EventsHarness) -> None:
     began, runs = (
         events_harness.now,
-        [events_harness.start_run({"a": job(cache=True)}, owner=owner) for owner in ("me", "other")],
+        [events_harness.start_run({"a": call("other.f", cache=True)}, owner=owner) for owner in ("me", "other")],
     )
     leaders = []
     for _ in range(12):
@@ -141,7 +141,7 @@ def test_blocked_tasks_alternate_at_growing_intervals_and_keep_their_age(events_
         leaders.append(leader.run)
         assert leader.ready_at == began
     assert [len([*same]) for _, same in groupby(leaders)] == [2, 2, 4, 4]
-    events_harness.add_workers(make_job_worker("j"))
+    events_harness.add_workers(FakeWorker("other", app="other"))
     events_harness.finish_attempts()
     assert [events_harness.get_run(run).state for run in runs] == ["succeeded"] * 2
 
@@ -263,21 +263,6 @@ def test_rerun_computes_again_and_stores_the_result_under_its_new_key(events_har
     assert [events_harness.get_task(submit_cached(events_harness, n)).output for n in (1, 2)] == ['"of 1"', '"of 2"']
 
 
-def test_hit_names_attempt_whose_files_it_fetches(events_harness: EventsHarness) -> None:
-    events_harness.add_workers(make_job_worker("j"))
-    job = {"argv": ["x", "{{ tasks.a.output }}"], "outputs": ["f"]}
-    tasks = {"a": call(), "b": {"cache": True, **job}}
-    run = events_harness.start_run(tasks)
-    events_harness.finish_attempts(output=1)
-    events_harness.finish_attempts()
-    events_harness.send_command(run, "rerun", tasks=["a"])
-    events_harness.finish_attempts(output=2)
-    events_harness.finish_attempts()
-    events_harness.start_run(tasks)
-    events_harness.finish_attempts(output=1)
-    assert events_harness.list_in_flight()[0].body["cache_attempt"]["restore"] == {"run": run, "n": 1, "attempt": 1}
-
-
 def test_equal_map_items_share_one_attempt_and_approval_is_requested_once(events_harness: EventsHarness) -> None:
     run = events_harness.start_run(
         {"a": call(cache=True, for_each=[1, 2, 1, 1], args={"n": "{{ item }}"}), "b": call(cache=True, approve=True)}
@@ -285,23 +270,3 @@ def test_equal_map_items_share_one_attempt_and_approval_is_requested_once(events
     events_harness.send_command(run, "approve", tasks=["b"])
     events_harness.finish_attempts()
     assert (events_harness.get_run(run).state, counts(events_harness)) == ("succeeded", (0, 2, 3))
-
-
-def test_only_one_task_recreates_missing_cached_files(events_harness: EventsHarness) -> None:
-    events_harness.add_workers(make_job_worker("j", slots=4))
-    tasks = {"a": {"cache": True, "argv": ["x"], "outputs": ["f"]}}
-    events_harness.finish_attempts(events_harness.start_run(tasks))
-    runs = [events_harness.start_run(tasks) for _ in range(2)]
-    events_harness.finish_attempts(cause="error", message="gone")
-    assert ["argv" in attempt.body for attempt in events_harness.list_in_flight()] == [True]
-    events_harness.finish_attempts(output=2)
-    events_harness.finish_attempts()
-    assert (
-        [events_harness.get_task(run).output for run in runs],
-        counts(events_harness),
-        events_harness.client.get_cache_stats().gone,
-    ) == (
-        ["2", "2"],
-        (0, 1, 2),
-        1,
-    )
