@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextvars import ContextVar
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -17,6 +18,9 @@ WaitReporter = Callable[[str], None]
 """Receives a message for users about what an attempt is waiting for."""
 ProgressReporter = Callable[[int], None]
 """Receives the number of bytes that have been transferred since its last call."""
+
+wait_reporter: ContextVar[WaitReporter] = ContextVar("wait_reporter", default=lambda _: None)
+"""Tells users why a store or a host keeps the current asyncio task waiting. `SiteFiles.open` sets it."""
 
 
 class MissingContentError(TaskFailedError):
@@ -113,4 +117,12 @@ class JobHost(Protocol):
 
     async def remove(self, ref: AttemptRef) -> None:
         """Remove an attempt's directory, if it exists."""
+        ...
+
+
+class RemoteJobHost(JobHost, Protocol):
+    """A host that has data of its own, and whose store only its job worker can reach. See `warrener.files.relay`."""
+
+    async def match_paths(self, pattern: str) -> list[str]:
+        """Return the paths that match an absolute pattern. Raise `TaskFailedError` if one is not allowed."""
         ...

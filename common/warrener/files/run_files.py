@@ -15,10 +15,11 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
-from warrener.files.base import ContentStore, MissingContentError, ProgressReporter, WaitReporter
+from warrener.files.base import ContentStore, MissingContentError, ProgressReporter, WaitReporter, wait_reporter
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
 from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, overlay
+from warrener.files.relay import open_relayed_store
 from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
@@ -77,17 +78,22 @@ class SiteFiles:
 
     Args:
         site: The worker's site.
-        open_store: Returns a project's store by its name, or None if this worker cannot reach it.
+        open_store: Returns a project's store by its name, or None if this worker cannot reach it. The stores of the
+            site's job hosts need no such function.
         home: The name of the store in which runs keep their files, unless that is the site's directory.
     """
 
     def __init__(
         self, site: SiteLayout, open_store: Callable[[str, str], ContentStore | None] = lambda *_: None, home: str = ""
     ) -> None:
-        self.site, self.open_store, self.home = site, open_store, home
+        self.site, self._open_store, self.home = site, open_store, home
         self.manifests: dict[tuple[str, str], Manifest] = {}
         """The manifests that were read recently, by project and digest."""
         self.cached_entries = 0
+
+    def open_store(self, project: str, name: str) -> ContentStore | None:
+        """Return a project's store by its name, or None if this worker knows no such store."""
+        return self._open_store(project, name) or open_relayed_store(self.site, project, name)
 
     def open(self, project: str, report_wait: WaitReporter = lambda _: None, *, run_site: str = "") -> RunFiles:
         """Return the files of a project's runs. `run_site` names the site of a run, if that is not the worker's.
@@ -95,6 +101,7 @@ class SiteFiles:
         Raises:
             TaskFailedError: If this worker cannot reach the run's home store.
         """
+        wait_reporter.set(report_wait)
         name = self.home or (run_site and f"site:{run_site}")
         home = self.open_store(project, name) if name else None
         if name and home is None:
@@ -257,7 +264,10 @@ class RunFiles:
 
     def _group_by_store(self, files: Iterable[Entry]) -> Iterable[tuple[ContentStore | None, list[Entry]]]:
         for name, group in groupby(sorted(files, key=lambda entry: entry.store), lambda entry: entry.store):
-            yield self._site.open_store(self._project, name) if name else self._home, [*group]
+            store = self._site.open_store(self._project, name) if name else self._home
+            if store is None and self._home is not None and self._home.name.startswith("site:"):
+                store = self._site.open_store(self._project, f"{self._home.name}/{name}")
+            yield store, [*group]
 
     async def _download(self, store: ContentStore, files: Sequence[Entry]) -> set[str]:
         return await store.get({entry.key for entry in files}, self.local, self._track("downloading files", files))

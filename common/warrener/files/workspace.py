@@ -5,6 +5,8 @@
     <site>/work/<attempt>/support/inputs   the paths of its inputs, from which it can tell what else it reads
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
     <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
+    <site>/work/<attempt>/inputs      the paths of the inputs, which the runner checks before it starts the job
+    <site>/work/<attempt>/oldest      an empty file that any purge by age deletes, because its times are in 1970
     <site>/work/<attempt>/outputs     the result of collecting them, which is written before the first one is moved
     <site>/failed/<run>/<n>/          what the task's latest attempt wrote, if it failed
 
@@ -198,6 +200,12 @@ class Workspace:
             path = posixpath.join(plan.project_dir, entry.path)
             if path.startswith("/") and entry.kind == "file" and entry.path not in outputs:
                 placed.signatures[path] = _get_version(path)
+        names = [entry.path for entry in inner]
+        names += (str(self.directory.absolute() / "support" / entry.path) for entry in plan.support)
+        self._site.get_input_list(self._ref).write_bytes(os.fsencode("".join(f"{name}\0" for name in names)))
+        if inner:
+            (self.directory / "oldest").touch()
+            os.utime(self.directory / "oldest", (1, 1))
         self._write("plan", placed)
         return missing
 
@@ -248,6 +256,7 @@ class Workspace:
             fields, origins = json.loads((self.directory / "outputs").read_bytes())
             collected = CollectedOutputs.from_json(fields)
         except (FileNotFoundError, ValueError):
+            self._check_for_purge(placed.plan)
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
             collected, origins = scan.run(self.directory / "results"), scan.origins
             self._write("outputs", (collected, origins))
@@ -257,6 +266,14 @@ class Workspace:
             self._store_output(entry, Path(origins[entry.path]), is_own=not placed.plan.project_dir)
         self._store.sync(files)
         return collected
+
+    def _check_for_purge(self, plan: WorkspacePlan) -> None:
+        """A job may delete its inputs. But if a purge has been here, the job may have worked with only some of them."""
+        if not plan.project_dir and not os.path.lexists(self.directory / "oldest"):
+            job_dir = self._get_job_dir(plan)
+            if lost := [e.path for e in plan.inputs if e.path[0] != "/" and not os.path.lexists(job_dir / e.path)]:
+                message = f"a purge of the file system has deleted the job's input {format_names(lost)}"
+                raise TaskFailedError(FailureCause.LOST, message)
 
     def _store_output(self, entry: Entry, path: Path, *, is_own: bool) -> None:
         try:

@@ -19,8 +19,7 @@
 <root>/inputs/<sha256>.<project>      the cache of staged files, shared between the runs of a project
 <root>/packages/<sha256>              the cache of code packages, shared between runs
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
-<root>/cross-site/<worker>/           a worker's attempts that also have a directory at another site
-<root>/remote/<store>/                the records of the files that are kept on a remote target
+<root>/remote/<store>/                the requests for the files on a job host; see `warrener.files.relay`
 <root>/remote-runs/<target>           the runs on a target or in storage that cleanup has recognized as its own
 <root>/checkouts/<run>-<n>-<attempt>/  an attempt's copy of the files of a run that is kept in `storage`
 <root>/blobs/                         the cache of the contents of those files
@@ -72,6 +71,9 @@ class SiteLayout:
 
     def get_attempt_work_dir(self, ref: AttemptRef) -> Path:
         return self.work_dir / ref.file_name
+
+    def get_input_list(self, ref: AttemptRef) -> Path:
+        return self.get_attempt_work_dir(ref) / "inputs"
 
     @property
     def checkouts_dir(self) -> Path:
@@ -148,10 +150,6 @@ class SiteLayout:
     @property
     def failover_dir(self) -> Path:
         return self.root / "failover"
-
-    @property
-    def cross_site_dir(self) -> Path:
-        return self.root / "cross-site"
 
     @property
     def remote_dir(self) -> Path:

@@ -29,7 +29,7 @@ from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system import sync_filesystem
-from warrener.fs.job_files import collect_files, open_parent
+from warrener.fs.job_files import open_parent
 from warrener.fs.safe_io import (
     create_new_file,
     get_filesystem_time_s,
@@ -38,7 +38,6 @@ from warrener.fs.safe_io import (
     read_regular_file,
     write_atomically,
 )
-from warrener.fs.source_copies import install_source_copies
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobResourceUsage, JobStepResult
@@ -191,8 +190,6 @@ def create_attempt_dir(
             output.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             _write_file(directory, "spec", spec_bytes, sync=True)
         return False  # Do not rewrite the inline files, because the job may have modified them.
-    if job.source_dir:
-        install_source_copies(Path(job.source_dir), Path(job.directory))
     write_job_files(Path(job.directory), job.files)
     create_directories(Path(job.directory), job.subdirectories)
     new = directory.with_name(f".new-{secrets.token_hex(8)}")
@@ -272,10 +269,8 @@ def encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
         f"grace_s={job.grace_s}",
         f"process_marker={_compute_process_marker(output)}",
     ]
-    if job.deletions_file:
-        records.append(f"deletions_file={job.deletions_file}")
-        sources = collect_files(Path(job.source_dir), ["*", ".*"]).values() if job.source_dir else ()
-        records += [f"source_file={file.name}" for file in sources if file.kind == "file"]
+    if job.input_list:
+        records.append(f"input_list={job.input_list}")
     if job.timeout_s is not None:
         records.append(f"timeout_s={job.timeout_s}")
     if job.before is not None:

@@ -17,6 +17,7 @@ Where a target keeps its files is an implementation detail. Callers read them th
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -153,10 +154,8 @@ class Job:
     """Directories to create below the working directory before the command runs."""
     outputs: Sequence[str] = ()
     """The paths and patterns of the declared outputs, which an `EphemeralFileTarget` saves when the job ends."""
-    source_dir: str = ""
-    """A directory on a remote target whose files must first be moved here with `install_source_copies`."""
-    deletions_file: str = ""
-    """For a job in a remote copy of its run directory, the file in which its runner lists what the job has deleted."""
+    input_list: str = ""
+    """A file with NUL-terminated paths below `directory`. If it or one of those is gone, the job ends as `purged`."""
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, str] = field(default_factory=dict)
     timeout_s: float | None = None
@@ -222,6 +221,13 @@ DISK_FULL_ADVICE = (
     "delete files there or ask for a larger quota; `warrener admin clean` and then "
     "`warrener admin targets clean TARGET` remove the files of old runs"
 )
+
+
+def is_disk_full(error: Exception) -> bool:
+    """Return whether an error, or its cause, means that a disk is full or a quota is exceeded."""
+    return any(
+        getattr(candidate, "errno", None) in (errno.ENOSPC, errno.EDQUOT) for candidate in (error, error.__cause__)
+    )
 
 
 def postpone_for_disk_space(error: Exception) -> JobPostponed:

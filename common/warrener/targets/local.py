@@ -37,7 +37,6 @@ import structlog
 from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
@@ -50,6 +49,7 @@ from warrener.targets.base import (
     JobPostponed,
     JobStatus,
     JobStatusUnknown,
+    is_disk_full,
     postpone_for_disk_space,
     reject_target_config,
 )

@@ -9,9 +9,8 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
-from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
 from pydantic import BaseModel, ConfigDict
@@ -22,12 +21,11 @@ from warrener.core.control_characters import shorten_reason
 from warrener.core.doctor_findings import DoctorFinding, ok
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import AttemptRef, WorkerName
-from warrener.files.base import JobHost
+from warrener.files.base import ContentStore, JobHost, WaitReporter
+from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
-from warrener.fs.job_files import WaitReporter
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.dispatches import Dispatch
 from warrener.plugins import PluginGroup
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups
@@ -60,54 +58,19 @@ class ResolvedImage(NamedTuple):
     warning: str = ""
 
 
-class CrossSiteStager(AsyncCloseable, Protocol):
-    """Transfers the files of a worker's cross-site jobs, whose run directory is at another site.
+class OtherSites(AsyncCloseable, Protocol):
+    """The sites in `WARRENER_OTHER_SITES`, which have the files of a worker's cross-site jobs."""
 
-    `directory` is always inside the attempt's private directory at the worker's site. The transfers wait while the
-    other site is unreachable or a disk is full. They raise `TaskFailedError` and `OSError`.
-    """
+    def open_store(self, project: str, site: str, origin: str = "") -> ContentStore | None:
+        """Return a project's store at a site, with the name `site:SITE`, or None if that site is not listed.
 
-    async def stage_inputs(
-        self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
-    ) -> None:
-        """Download those of a job's inputs that exist at the run's site into a directory."""
-        ...
-
-    async def stage_sources(
-        self, dispatch: Dispatch, query: Mapping[str, Any], directory: Path, report_wait: WaitReporter,
-        skip: Collection[str],
-    ) -> Sequence[str]:  # fmt: skip
-        """Download a job's files from the workflow's directory at the run's site, and return their names.
-
-        This is called after `stage_inputs`. `query` comes from `build_source_query`, and `skip` names files to omit.
+        With `origin`, its `get` also finds the contents that have stayed in the store with that name, on one of that
+        site's job hosts.
         """
         ...
 
-    async def deliver_outputs(
-        self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
-    ) -> None:
-        """Upload a job's outputs from a directory, and commit them to the run directory."""
-        ...
-
-    async def roll_back(self, ref: AttemptRef) -> None:
-        """Roll back the outputs of an attempt that failed or was stopped while they were being committed."""
-        ...
-
-    async def clean_up(self, ref: AttemptRef) -> None:
-        """Remove an attempt's files at both sites, if it is a cross-site job."""
-        ...
-
-    async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Clean up the files that earlier worker processes left for cross-site jobs, except for `active` attempts."""
-        ...
-
     async def check(self) -> Sequence[DoctorFinding]:
-        """Check the access to each of the other sites."""
-        ...
-
-    @property
-    def site_names(self) -> Collection[str]:
-        """The sites that this stager can reach."""
+        """Check the access to each of the sites."""
         ...
 
 
@@ -131,7 +94,7 @@ class TargetProvider(ABC, AsyncCloseable):
     """Whether jobs may set `target_options` and request several nodes or tasks."""
 
     is_remote: bool = False
-    """Whether jobs cannot see the worker's files. If so, set `site`, and implement `TargetFileStore` in the target."""
+    """Whether jobs cannot see the worker's files. If so, set `site`, and implement `open_job_host`."""
 
     default_image: str = ""
     """For a target that runs every job in a container, the image of tasks without one. Implement `resolve_image` too.
@@ -274,16 +237,23 @@ class TargetProvider(ABC, AsyncCloseable):
         del target, stores
         return nullcontext()
 
+    def get_host_record(self) -> HostRecord | None:
+        """Describe a prepared target's host, if outputs stay in its store and only this worker can reach that.
+
+        The other processes of the site then ask this worker for them, and `open_job_host` must yield a `RemoteJobHost`.
+        """
+        return None
+
     @classmethod
-    def create_cross_site_stager(cls, settings: Settings, worker: WorkerName) -> CrossSiteStager:
-        """Create the object that copies jobs' files to and from the sites listed in `WARRENER_OTHER_SITES`.
+    def open_other_sites(cls, settings: Settings) -> OtherSites:
+        """Create the object that reaches the stores of the sites listed in `WARRENER_OTHER_SITES`.
 
         It is called on the plug-in whose name is the scheme of those sites' URLs.
 
         Raises:
             InvalidSettingsError: If this type of target cannot reach other sites, which is the default.
         """
-        del settings, worker
+        del settings
         raise InvalidSettingsError("WARRENER_OTHER_SITES: URLs with this scheme cannot be used to reach other sites")
 
 

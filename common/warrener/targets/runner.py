@@ -42,8 +42,7 @@ that it survives to report what happened. Without cgroups, it kills a job whose 
 **Leases.** A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 
-**Purges.** A job in a remote copy of its run directory starts only if the host has lost none of that directory's files
-(see `synced_run_dir.py` in the HPC plug-in).
+**Purges.** A job may wait in a queue for days, so it starts only if all the paths in its `input_list` still exist.
 
 **Batch systems.** On a compute node the runner takes the place of a batch script (see `JobRunner.run_as_batch_job`).
 
@@ -95,8 +94,7 @@ WORKER_CHECK_INTERVAL_S = 300.0
 KILL_TIMEOUT_S = 30.0  # A process may be stuck in the kernel, so the wait for it must be limited.
 CHUNK_BYTES = 64 * 1024
 FILE_BYTES = 1024 * 1024  # The maximum amount of output in one log file.
-MAX_MANIFEST_BYTES = 128 * 1024 * 1024
-PURGE_MARKER = ".warrener-synced"  # As in `warrener.fs.shared_files`.
+MAX_INPUT_LIST_BYTES = 256 * 1024 * 1024
 SMALL_BYTES = 64 * 1024
 END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent the exit report.
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
@@ -372,8 +370,7 @@ class JobRunner:
         self._end_at: float | None = None  # When the time allowed for the final checkpoint ends.
         self._part_results: list[str] = []  # The result of each step, as JSON.
         self._directory = spec["cwd"][0]
-        self._deletions_file = os.fsdecode(spec.get("deletions_file", [b""])[0])
-        self._source_files = set(map(os.fsdecode, spec.get("source_file", [])))
+        self._input_list = os.fsdecode(spec.get("input_list", [b""])[0])
         self._env = dict(_split_pair(record) for record in spec.get("env", []) + secrets)
         self._max_log_bytes = max(2, int(spec["max_log_bytes"][0]))
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
@@ -422,11 +419,9 @@ class JobRunner:
         try:
             if not has_lease:
                 sync_paths(b".")
-            if self._deletions_file:
-                self._check_run_dir()
+            if self._input_list and is_purged(os.fsdecode(self._directory), self._input_list):
+                self._stop_reason = "purged"
             self._run_steps()
-            if self._deletions_file and self._stop_reason != "purged":
-                self._record_deletions()
         except Exception as error:  # The exit report must be written in every case. The traceback goes to the log.
             self._error = f"the runner failed: {type(error).__name__}: {error}; see runner.log in the attempt directory"
             raise
@@ -443,29 +438,6 @@ class JobRunner:
             self._run_part("main")
         if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
             self._run_after(ran=before == 0)
-
-    def _check_run_dir(self) -> None:
-        """Stop the job if its directory has lost files. Otherwise, announce that it may delete files from now on."""
-        run_dir, manifest_dir = os.fsdecode(self._directory), os.path.dirname(self._deletions_file)
-        if is_purged(run_dir, manifest_dir) or find_missing(run_dir, self._source_files):
-            self._stop_reason = "purged"
-        else:
-            os.makedirs(manifest_dir, 0o700, exist_ok=True)  # noqa: PTH103
-            remove_file(self._deletions_file)
-            os.close(create_file(self._deletions_file))
-
-    def _record_deletions(self) -> None:
-        expected = read_paths(f"{os.path.dirname(self._deletions_file)}/manifest")
-        names = [".", *find_missing(os.fsdecode(self._directory), expected), ""]
-        try:
-            file = create_file(f"{self._deletions_file}.new")
-            try:
-                write_all(file, os.fsencode("\0".join(names)))
-            finally:
-                os.close(file)
-            os.rename(f"{self._deletions_file}.new", self._deletions_file)
-        except OSError:
-            pass  # The job then counts as running until it is cleaned up.
 
     def run_as_batch_job(self, *, is_time_reduced: bool) -> int:
         """Run the attempt with this process's environment, and return the exit code for the batch system's records.
@@ -927,34 +899,15 @@ def read_text(name: str) -> str:
     return read_bytes(name, SMALL_BYTES).decode("utf-8", "replace").strip()
 
 
-def read_paths(name: str) -> set[str]:
-    """Return the NUL-terminated paths in a file, or none if it is missing."""
-    return set(os.fsdecode(read_bytes(name, MAX_MANIFEST_BYTES)).split("\0")[:-1])
-
-
-def find_missing(directory: str, names: set[str]) -> set[str]:
-    """Return the relative paths that a directory lacks. On a network file system, listing is faster than `stat`."""
-    missing = set(names)
-    for prefix in {name[: name.rfind("/") + 1] for name in names}:
-        try:
-            missing -= {prefix + entry for entry in os.listdir(f"{directory}/{prefix}")}
+def is_purged(directory: str, input_list: str) -> bool:
+    """Return whether a job has lost its list of inputs, or one of the paths in it."""
+    missing = set(os.fsdecode(read_bytes(input_list, MAX_INPUT_LIST_BYTES)).split("\0")[:-1])
+    for prefix in {name[: name.rfind("/") + 1] for name in missing}:
+        try:  # On a network file system, listing is faster than `stat`.
+            missing -= {prefix + entry for entry in os.listdir(os.path.join(directory, prefix))}
         except OSError:
-            pass
-    return missing
-
-
-def is_purged(run_dir: str, manifest_dir: str) -> bool:
-    """Return whether a run directory lacks an entry of its manifest that no job can have deleted."""
-    expected = read_paths(f"{manifest_dir}/manifest")
-    missing = find_missing(run_dir, expected)
-    if not missing or PURGE_MARKER in missing:
-        return bool(missing) and expected != {PURGE_MARKER}
-    for name in os.listdir(manifest_dir):
-        if name.endswith(".job"):
-            if not (deleted := read_paths(f"{manifest_dir}/{name}")):  # That job is running.
-                return False
-            missing -= deleted
-    return bool(find_missing(run_dir, missing & read_paths(f"{manifest_dir}/manifest")))  # Both may have changed.
+            return True
+    return bool(missing) or not os.access(input_list, os.F_OK)
 
 
 def create_file(name: str) -> int:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import shlex
 import time
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
@@ -21,6 +22,8 @@ from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, UnavailableError
 from warrener.core.ids import WorkerName
 from warrener.environments.host import AgentCall
+from warrener.files.relay import HostRecord
+from warrener.files.run_files import SiteFiles
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
 from warrener.scheduling.retries import format_duration
@@ -28,7 +31,8 @@ from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target
 from warrener.targets.host_checks import HostCommandResult, evaluate_host
-from warrener.targets.provider import HOST_SUBJECT, CrossSiteStager, TargetProvider
+from warrener.targets.provider import HOST_SUBJECT, OtherSites, TargetProvider
+from warrener.transfers.local_access import LocalAccess
 from warrener.worker.host.site_inventory import get_site_fingerprint
 from warrener.worker.standby_takeover import WorkerFailoverLeaseRecord
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
@@ -37,11 +41,10 @@ from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
 from warrener_plugins.hpc.host_probe import TargetProbe
 from warrener_plugins.hpc.remote import cleanup_server, diagnostics, environment_server
 from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
-from warrener_plugins.hpc.remote.cross_site import SshCrossSiteStager
 from warrener_plugins.hpc.remote.environments import RemoteEnvironmentAgents
-from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES
 from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RemoteHelperRpcChannel
 from warrener_plugins.hpc.remote.ssh import build_url_connector
+from warrener_plugins.hpc.remote.store import SshJobHost, SshOtherSites
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_plugins.hpc.slurm_checks import check_sbatch, check_slurm, check_slurm_options
 
@@ -166,7 +169,6 @@ class SshTargetProvider(_HpcTargetProvider):
                 log.warning("cannot find the home directory on the remote host, retrying", reason=str(error))
                 await backoff.wait()
         self._close_probe()  # The host may allow only one session per connection.
-        cache_bytes = self.settings.input_cache_size
         connect = self.build_connector(
             worker=self.worker,
             orphan_after_s=self._orphan_after_s,
@@ -175,7 +177,6 @@ class SshTargetProvider(_HpcTargetProvider):
             env={},
             timeouts={},
             stop_poll_interval_s=STOP_POLL_INTERVAL_S,
-            cache_bytes=DEFAULT_CACHE_BYTES if cache_bytes is None else cache_bytes,
         )
         target = RemoteTarget(partial(self._connect_worker, connect), SystemRandom())
         target.on_stall = self._report_stall
@@ -197,9 +198,37 @@ class SshTargetProvider(_HpcTargetProvider):
     async def _connect_environment_server(self) -> RemoteHelperRpcChannel:
         return await self.build_connector(module=environment_server.__name__)()
 
+    def get_host_record(self) -> HostRecord:
+        address = self.settings.target_address
+        location = (address.host, address.port, address.user or self.settings.account)
+        label = re.sub(r"[^A-Za-z0-9.-]", "_", address.host)[:80]
+        digest = hashlib.sha256(repr((*location, address.directory)).encode()).hexdigest()
+        return HostRecord(f"{label}-{digest[:8]}", *location)
+
+    def open_job_host(self, target: Target, stores: SiteFiles) -> AbstractAsyncContextManager[SshJobHost]:
+        from warrener.transfers.ssh import AllowedSshDirectory, SshLocation
+
+        assert isinstance(target, RemoteTarget)
+        address, access = self.settings.target_address, LocalAccess.from_settings(self.settings)
+        name = SshLocation(address.host, address.port, "").host_name.lower()
+        on_host = [
+            root for root in map(AllowedSshDirectory.parse, self.settings.stage_sftp) if root.host.lower() == name
+        ]
+        roots = [*(str(root.absolute()) for root in access.readable), *(root.directory for root in on_host)]
+        return nullcontext(
+            SshJobHost(
+                target.call_for_files,
+                self.site,
+                address.host,
+                store_name=self.get_host_record().store,
+                own_site=stores.site,
+                roots=None if access.trusts_workflows else roots,
+            )
+        )
+
     @classmethod
-    def create_cross_site_stager(cls, settings: Settings, worker: WorkerName) -> CrossSiteStager:
-        return SshCrossSiteStager(settings, worker)
+    def open_other_sites(cls, settings: Settings) -> OtherSites:
+        return SshOtherSites(settings)
 
     def build_connector(self, **helper_options: Any) -> ChannelFactory:
         """Return a function that starts a Warrener helper process on the SSH host and opens an RPC channel to it."""

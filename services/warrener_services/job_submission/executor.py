@@ -179,6 +179,7 @@ class JobExecutor:
         env = await self._inherited_env.get(dispatch, report)
         mounts = await self._files.stage(assignment, assignment.parse_spec(JobSpec), env, report, support)
         crash_point("worker.inputs-staged")
+        job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
         if job.container is None:
             return job
         mounts = [*job.container.mounts, *mounts, *self._functions.list_mounts(dispatch, spec)]

@@ -2,20 +2,54 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from typing import cast
 
 from warrener.config.dynamic import get_effective_settings
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import get_kind_queues
+from warrener.files.base import JobHost, RemoteJobHost
 from warrener.files.factory import open_site_files
+from warrener.files.relay import register_host
+from warrener.files.run_files import SiteFiles
+from warrener.fs.threads import run_in_thread
 from warrener.targets.base import Target
 from warrener.targets.provider import TargetProvider
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.startup import get_site
+from warrener.worker.targets import get_served_targets
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.local_host import LocalJobHost
+from warrener_services.job_submission.relay_server import RelayServer
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
+
+
+def register_job_host(provider: TargetProvider) -> None:
+    """Tell the other processes of the site where the jobs of a prepared provider keep their files. This blocks."""
+    task_queues = get_kind_queues(TaskKind.JOB, get_served_targets(provider.settings))
+    register_host(get_site(provider.settings), task_queues, provider.get_host_record())
+
+
+@asynccontextmanager
+async def open_remote_host(
+    provider: TargetProvider, target: Target, stores: SiteFiles
+) -> AsyncIterator[JobHost | None]:
+    """Yield the file system of a target's jobs, unless it is the worker's, and serve its store to the site."""
+    await run_in_thread(register_job_host, provider)
+    async with provider.open_job_host(target, stores) as host:
+        if (record := provider.get_host_record()) is None:
+            yield host
+            return
+        server = asyncio.create_task(RelayServer(stores.site, record.store, cast("RemoteJobHost", host)).run())
+        try:
+            yield host
+        finally:
+            server.cancel()
+            await asyncio.wait([server])
 
 
 @asynccontextmanager
@@ -26,7 +60,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
     async with AsyncExitStack() as stack:
         stores = await stack.enter_async_context(open_site_files(settings, site))
         url_inputs = await stack.enter_async_context(UrlInputFetcher(site, settings))
-        host = await stack.enter_async_context(provider.open_job_host(target, stores))
+        host = await stack.enter_async_context(open_remote_host(provider, target, stores))
         host = host or stack.enter_context(closing(LocalJobHost(site, access, settings.host)))
         code_fetcher = CodePackageFetcher(site.packages_dir, settings.gateway_url)
         executor = JobExecutor(

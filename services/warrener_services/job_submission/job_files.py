@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-from pydantic import ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -62,6 +62,7 @@ _MAX_BATCH_S = 2.0
 """After this time, the answers to a batch of queries are reported, so that their jobs need not wait for the others."""
 _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
+_CONTEXT, _TASK_FILES = TypeAdapter(tuple[str, str, list[str]]), TypeAdapter(TaskFiles)
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _HARD_LINK_PATTERN = re.compile(r"other links?|hard ?link", re.IGNORECASE)
 
@@ -346,8 +347,12 @@ class JobFiles:
             entries = await files.share(entries, self.host.get_store(dispatch.project))
             outputs = await files.add_iteration(Manifest(entries), dispatch)
             digest = await files.save(outputs) if outputs else ""
-            inputs, input_digest, warnings = json.loads(collected.context)
-        assignment.files = TaskFiles(digest, outputs.content_digest if outputs else "", inputs, input_digest)
+        try:  # The context has been on the job's host, which is not trusted.
+            inputs, input_digest, warnings = _CONTEXT.validate_json(collected.context)
+            output_digest = outputs.content_digest if outputs else ""
+            assignment.files = _TASK_FILES.validate_python((digest, output_digest, inputs, input_digest))
+        except ValidationError:
+            raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
         if collected.changed:
             project_dir = await run_in_thread(self.get_project_dir, spec)
             own = PathPatterns(str(Path(project_dir or "/", name)) for name in written)
@@ -356,7 +361,7 @@ class JobFiles:
             names = format_names(collected.discarded, collected.discarded_count)
             advice = "to keep a file, add it to outputs" if spec.outputs else "only files and links to them are kept"
             assignment.log("stderr", f"note: discarded {names}; {advice}\n")
-        return [*map(str, warnings)]
+        return warnings
 
     async def keep_failed(self, assignment: AssignedAttempt, tails: Collection[str]) -> FailedOutputs:
         """Keep what a failed job has written, and tell `assignment` where. This raises no error."""

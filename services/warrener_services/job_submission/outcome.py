@@ -33,7 +33,7 @@ from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MES
 _LOST_MESSAGES: Final = {
     "lease": "the job was stopped because its lease expired: the worker got no response from a scheduler",
     "orphaned": "the job was stopped because no worker supervised it for longer than WARRENER_ORPHAN_AFTER",
-    "purged": "the job was not started, because its host lost files of the run while it was queued, for example in a "
+    "purged": "the job was not started, because its host lost some of its inputs while it was queued, for example in a "
     "purge of the scratch file system; they are sent again for the next attempt",
     "engine": "the job's container or its engine was stopped from outside; check the engine's log on the job's host",
     # An earlier worker process stopped the job, but exited before it could clean up.

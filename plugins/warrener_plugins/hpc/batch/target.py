@@ -25,7 +25,6 @@ from typing import Literal
 
 from warrener.core.errors import FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
@@ -34,6 +33,7 @@ from warrener.targets.base import (
     JobOutputReader,
     JobPostponed,
     JobStatus,
+    is_disk_full,
     postpone_for_disk_space,
     reject_target_config,
 )

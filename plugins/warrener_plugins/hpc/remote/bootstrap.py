@@ -35,6 +35,7 @@ _SHIPPED_MODULES = {
         "environments/agent.py",
         "environments/images.py",
         "environments/lifecycle.py",
+        "files/*.py",
         "fs/*.py",
         "maintenance/__init__.py",
         "maintenance/site_cleanup.py",
@@ -56,9 +57,6 @@ _SHIPPED_MODULES = {
         "hpc/remote/*_server.py",
         "hpc/remote/codec.py",
         "hpc/remote/diagnostics.py",
-        "hpc/remote/file_cache.py",
-        "hpc/remote/remote_files.py",
-        "hpc/remote/synced_run_dir.py",
     ),
 }
 """The files of each package that are sent to the host. The helpers may import only these and the standard library."""

@@ -3,6 +3,9 @@
 A frame is a length followed by that many bytes of JSON. If the message contains `bytes` values, the JSON is followed by
 a line with a random key, and then by those values, unencoded and in order. In the JSON, `{KEY: LENGTH}` stands for each
 of them. The key is random so that no mapping from a workflow can be mistaken for such a value.
+
+A long message, such as a list of 100,000 files, is sent as several frames with its `id` and a `part` each. Other
+messages can pass between them, so that it does not hold up a worker's heartbeat on a slow link.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import io
 import json
 import os
 import struct
+from collections.abc import Iterator, Mapping
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
@@ -28,7 +32,9 @@ from warrener.targets.base import (
 )
 
 FRAME_LENGTH = struct.Struct("!I")
-MAX_FRAME_BYTES = 64 * 1024 * 1024
+MAX_FRAME_BYTES = 4 * 1024 * 1024
+MAX_MESSAGE_BYTES = 256 * 1024 * 1024
+_PART_BYTES = 1024 * 1024
 HANDSHAKE_MARKER = b"\x1ewarrener: "
 """Starts each handshake line. Anything before it is the host's login banner."""
 
@@ -47,6 +53,29 @@ def encode_frame(payload: object) -> bytes:
     if attachments:
         parts += [f"\n{key}\n".encode(), *attachments]
     return b"".join([FRAME_LENGTH.pack(sum(map(len, parts))), *parts])
+
+
+def encode_message(message: Mapping[str, Any]) -> Iterator[bytes]:
+    """Yield the frames of a message, which has an `id`. Raise `OSError` if it is too long."""
+    if len(frame := encode_frame(message)) <= MAX_FRAME_BYTES:
+        yield frame
+        return
+    if len(frame) > MAX_MESSAGE_BYTES:
+        raise OSError("the list of files is too long for an SSH target; pack them into archives")
+    for at in range(FRAME_LENGTH.size, len(frame), _PART_BYTES):
+        part = frame[at : at + _PART_BYTES]
+        yield encode_frame({"id": message["id"], "part": part, "is_last": at + _PART_BYTES >= len(frame)})
+
+
+def assemble_message(frame: dict[str, Any], parts: dict[int, bytearray]) -> Any:
+    """Return the message that a decoded frame completes, or None. `parts` keeps the incomplete messages by ID."""
+    if "part" not in frame:
+        parts.pop(frame["id"], None)
+        return frame
+    parts.setdefault(frame["id"], bytearray()).extend(require_bytes(frame["part"]))
+    if len(parts[frame["id"]]) > MAX_MESSAGE_BYTES:
+        raise ValueError("the message is too long")
+    return decode_frame(bytes(parts.pop(frame["id"]))) if frame["is_last"] else None
 
 
 def decode_frame(frame: bytes) -> Any:

@@ -7,12 +7,15 @@ import itertools
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from random import Random
 from typing import Any, Protocol
 
 import structlog
 
+from warrener.core.backoff import Backoff
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, describe_error
+from warrener.files.base import wait_reporter
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, DiskFullError
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.bootstrap import build_helper_archive
@@ -53,8 +56,28 @@ def translate_protocol_errors() -> Iterator[None]:
     """Convert errors from parsing a response into `ProtocolError`."""
     try:
         yield
-    except (ValueError, TypeError, KeyError, OverflowError) as error:
+    except (ValueError, TypeError, LookupError, OverflowError) as error:
         raise ProtocolError("the remote host sent a malformed response") from error
+
+
+async def call_with_retry(
+    call: Callable[..., Awaitable[Any]], method: str, params: Mapping[str, Any], rng: Random | None = None
+) -> Any:
+    """Call a method of a helper until that responds. Meanwhile, `wait_reporter` says why it does not."""
+    backoff, reasons = Backoff(rng), set[str]()
+    while True:
+        try:
+            result = await call(method, **params)
+        except UnavailableError as error:
+            if str(error) not in reasons:
+                log.warning("remote host unavailable, retrying", method=method, reason=str(error))
+            reasons.add(str(error))
+            wait_reporter.get()(f"waiting for the remote host: {error}")
+            await backoff.wait()
+        else:
+            if reasons:
+                wait_reporter.get()("")
+            return result
 
 
 def _add_advice(message: str) -> str:
@@ -72,6 +95,7 @@ class RemoteHelperRpcChannel:
         self._reader, self._writer, self._close = reader, writer, close
         self._request_ids = itertools.count()
         self._pending: dict[int, asyncio.Future[Mapping[str, Any]]] = {}
+        self._parts: dict[int, bytearray] = {}
         self._read_task: asyncio.Task[None] | None = None
         self.is_closed = False
         self.banner_bytes = 0
@@ -110,8 +134,8 @@ class RemoteHelperRpcChannel:
     async def call(self, method: str, **params: Any) -> Any:
         """Call a method of the helper and return its result.
 
-        Errors from the helper are re-raised as `TaskFailedError`, `FencedError`, `DiskFullError`, `OSError` or
-        `RuntimeError`.
+        Errors from the helper are re-raised as `TaskFailedError`, `FencedError`, `DiskFullError`, `UnavailableError`,
+        `OSError` or `RuntimeError`.
 
         Raises:
             RpcChannelClosedError: If the channel closes before the response arrives.
@@ -119,23 +143,30 @@ class RemoteHelperRpcChannel:
         if self.is_closed:
             raise RpcChannelClosedError("the connection to the remote host is closed")
         request_id = next(self._request_ids)
+        first, *others = codec.encode_message({"id": request_id, "method": method, "params": params})
         future = self._pending[request_id] = asyncio.get_running_loop().create_future()
         try:
-            self._writer.write(codec.encode_frame({"id": request_id, "method": method, "params": params}))
+            self._writer.write(first)
+            while others:
+                await self._writer.drain()
+                self._writer.write(others.pop(0))
             response = await future
         except OSError as error:
             raise RpcChannelClosedError("the connection to the remote host is closed") from error
         except asyncio.CancelledError:
             # An abandoned poll would consume the updates that the next poll waits for. Other calls run to completion.
-            if method == "poll":
+            if method == "poll" or others:
                 with suppress(OSError):
                     self._writer.write(codec.encode_frame({"id": request_id}))
             raise
         finally:
             self._pending.pop(request_id, None)
+            self._parts.pop(request_id, None)
         if "task_failed" in response:
             cause, message, blames_host = response["task_failed"]
             raise TaskFailedError(FailureCause(cause), str(message), blames_host=bool(blames_host))
+        if "unavailable" in response:
+            raise UnavailableError(shorten_reason(str(response["unavailable"])))
         if "fenced" in response:
             raise FencedError(str(response["fenced"])[:500])
         if "disk_full" in response:
@@ -172,9 +203,9 @@ class RemoteHelperRpcChannel:
             self.is_closed = True
             self._fail_pending()
 
-    def _resolve_response(self, response: Mapping[str, Any]) -> None:
-        future = self._pending.get(response["id"])
-        if future is not None and not future.done():
+    def _resolve_response(self, frame: dict[str, Any]) -> None:
+        future = self._pending.get(frame["id"])
+        if future is not None and not future.done() and (response := codec.assemble_message(frame, self._parts)):
             future.set_result(response)
 
     def _fail_pending(self) -> None:

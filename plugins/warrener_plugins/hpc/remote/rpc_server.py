@@ -13,7 +13,7 @@ from typing import Any
 import structlog
 from structlog.processors import JSONRenderer, add_log_level, format_exc_info
 
-from warrener.core.errors import FencedError, TaskFailedError
+from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote import codec
 
@@ -39,12 +39,15 @@ async def _serve(handler: object, response_fd: int) -> None:
     transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, os.fdopen(response_fd, "wb"))
     writer = asyncio.StreamWriter(transport, protocol, None, loop)
     tasks: dict[int, asyncio.Task[None]] = {}
+    parts: dict[int, bytearray] = {}
     while True:
         try:
             (length,) = codec.FRAME_LENGTH.unpack(await reader.readexactly(codec.FRAME_LENGTH.size))
-            request = codec.decode_frame(await reader.readexactly(length))
+            request = codec.assemble_message(codec.decode_frame(await reader.readexactly(length)), parts)
         except asyncio.IncompleteReadError:
             break
+        if request is None:
+            continue
         request_id = request["id"]
         if "method" in request:
             tasks[request_id] = asyncio.create_task(
@@ -61,7 +64,9 @@ async def _handle_request(
     method: Callable[..., Awaitable[Any]], request: dict[str, Any], writer: asyncio.StreamWriter
 ) -> None:
     try:
-        response = {"result": await method(**request["params"])}
+        await _send(writer, {"id": request["id"], "result": await method(**request["params"])})
+    except UnavailableError as error:
+        response: dict[str, Any] = {"unavailable": str(error)}
     except TaskFailedError as error:
         response = {"task_failed": [error.cause, str(error), error.blames_host]}
     except FencedError as error:
@@ -71,5 +76,12 @@ async def _handle_request(
     except Exception as error:  # noqa: BLE001 - the error is sent to the client
         is_os_error = isinstance(error, OSError)
         response = {"error": str(error) if is_os_error else f"{type(error).__name__}: {error}", "os_error": is_os_error}
-    writer.write(codec.encode_frame({"id": request["id"], **response}))
-    await writer.drain()
+    else:
+        return
+    await _send(writer, {"id": request["id"], **response})
+
+
+async def _send(writer: asyncio.StreamWriter, message: dict[str, Any]) -> None:
+    for frame in codec.encode_message(message):
+        writer.write(frame)
+        await writer.drain()

@@ -7,25 +7,16 @@ their host is unreachable.
 from __future__ import annotations
 
 import asyncio
-import os
-import re
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from pathlib import PurePath
 from random import Random
-from typing import Any, Literal, TypeVar
-from weakref import WeakValueDictionary
+from typing import Any, Literal
 
-import structlog
 from pydantic import TypeAdapter
 
-from warrener.core.backoff import Backoff
 from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import JobFile
-from warrener.fs.remote_links import RemoteLink
-from warrener.fs.shared_files import MAX_SHARED_ENTRIES
 from warrener.targets.base import (
     FailoverHeartbeatRecord,
     Job,
@@ -46,25 +37,13 @@ from warrener_plugins.hpc.remote.rpc_channel import (
     ChannelFactory,
     ProtocolError,
     RemoteHelperRpcChannel,
+    call_with_retry,
     translate_protocol_errors,
 )
-from warrener_plugins.hpc.remote.synced_run_dir import ListingCache
 
-log = structlog.get_logger(__name__)
-
-T = TypeVar("T")
 _STATE_ADAPTERS = {
     kind.__name__: TypeAdapter[JobStatus](kind) for kind in (JobActive, JobFinished, JobLost, JobStatusUnknown)
 }
-_FILES_ADAPTER = TypeAdapter(list[JobFile])
-_NAMES_ADAPTER = TypeAdapter(list[str])
-_VERSIONS_ADAPTER = TypeAdapter(dict[str, str])
-_LISTING_ADAPTER = TypeAdapter(tuple[str, bool, dict[str, str]])
-_INPUTS_ADAPTER = TypeAdapter(list[tuple[JobFile, str]])
-_SHA256 = re.compile(r"[0-9a-f]{64}")
-_CHUNK_BYTES = 1024 * 1024
-_MAX_CONCURRENT_CHUNKS = 2
-"""On a slow link, more concurrent chunks would delay all other requests, and the worker would appear to be dead."""
 _MAX_CONCURRENT_STOPS = 2
 """The limit for concurrent kill requests, and separately for cleanups. A request can name many jobs."""
 _STALL_AFTER_S = 10.0
@@ -80,7 +59,7 @@ _MAX_PROGRESS_CHARS = 4_000
 class RemoteTarget:
     """Runs jobs on another host, by forwarding every call to a helper process there.
 
-    It implements `Target`, `RemoteFileTarget` and `FailoverStore`.
+    It implements `Target` and `FailoverStore`.
     """
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:
@@ -94,11 +73,8 @@ class RemoteTarget:
         self.on_stall: Callable[[bool], None] = lambda _: None
         """Called with `True` if a lease renewal gets no response for a while, and with `False` when one completes."""
         self._token = 0
-        self._chunk_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CHUNKS)
         self._kills = CallBatcher[Any](partial(self._call_for_jobs, "kill"), _MAX_CONCURRENT_STOPS)
         self._cleanups = CallBatcher[Any](partial(self._call_for_jobs, "clean_up"), _MAX_CONCURRENT_STOPS)
-        self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
-        self._listings = ListingCache()
 
     async def read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         response = await self._call_with_retry("read_active_record", host=host)
@@ -173,122 +149,13 @@ class RemoteTarget:
         with translate_protocol_errors():
             return [None if error is None else str(error) for _, error in zip(jobs, errors, strict=True)]
 
-    async def fill_from_cache(
-        self, directory: PurePath, files: Sequence[JobFile], shared: Collection[str] = ()
-    ) -> Collection[str]:
-        missing = await self._call_fenced(
-            "fill_from_cache", directory=str(directory), files=list(files), shared=list(shared)
-        )
-        with translate_protocol_errors():
-            return {digest for digest in missing if isinstance(digest, str)}
-
-    async def keep_written_files(self, ref: AttemptRef, inline_files: Collection[str]) -> bool:
-        return bool(await self._call_fenced("keep_written_files", ref=ref, inline_files=list(inline_files)))
-
-    async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        payload = await self._call_fenced("cache_outputs", directory=str(directory), names=list(names))
-        with translate_protocol_errors():
-            return _FILES_ADAPTER.validate_python(payload)
-
-    async def upload(self, directory: PurePath, file: JobFile, source: int, on_progress: Callable[[int], None]) -> None:
-        change = partial(self._call_fenced, directory=str(directory), sha256=file.sha256)
-        async with self._upload_locks.setdefault(file.sha256, asyncio.Lock()):
-            for _ in range(2):  # Try twice, because a partial upload from an earlier worker process may be damaged.
-                if (arrived := await change("get_received_bytes")) is None:
-                    return
-                with translate_protocol_errors():
-                    offsets = range(max(0, arrived), max(1, file.size_bytes), _CHUNK_BYTES)
-                for at in offsets:
-                    async with self._chunk_semaphore:
-                        chunk = await asyncio.to_thread(os.pread, source, _CHUNK_BYTES, at)
-                        await change("write", at=at, data=chunk)
-                    on_progress(at + len(chunk))
-                if await change("finish"):
-                    return
-        raise OSError(f"{file.name} was corrupted or modified during the transfer")
-
-    async def download(self, directory: PurePath, file: JobFile, start: int = 0) -> AsyncIterator[bytes]:
-        at = start
-        while at < file.size_bytes:
-            async with self._chunk_semaphore:
-                payload = await self._call_with_retry(
-                    "fetch", directory=str(directory), name=file.name, at=at, max_bytes=_CHUNK_BYTES
-                )
-            with translate_protocol_errors():
-                chunk = codec.require_bytes(payload)
-            if not chunk:
-                return  # The file has shrunk. The caller's verification detects that.
-            at += len(chunk)
-            yield chunk
-
-    async def connect(self) -> None:
-        await self._get_channel()
-
-    async def list_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        files = await self._query(_FILES_ADAPTER, "list_outputs", directory=str(directory), names=list(names))
-        if any(file.kind == "file" and (file.size_bytes < 0 or not _SHA256.fullmatch(file.sha256)) for file in files):
-            raise ProtocolError("the remote host sent a malformed response")
-        return files
-
-    async def keep_files(self, files: Sequence[tuple[RemoteLink, str]], *, copy: bool) -> Collection[str]:
-        return {*await self._query(_NAMES_ADAPTER, "keep_files", files=list(files), copy=copy)}
-
-    async def locate_file(self, link: RemoteLink) -> str | None:
-        path = await self._call_with_retry("locate_file", link=link)
-        return None if path is None else str(path)
-
-    async def release_files(self, links: Sequence[RemoteLink]) -> None:
-        await self._call_with_retry("release_files", links=list(links))
-
-    async def inspect_inputs(
-        self, query: Mapping[str, Any], digest: str, watch: PurePath | None
-    ) -> list[tuple[JobFile, str]]:
-        return await self._query(
-            _INPUTS_ADAPTER, "inspect_inputs", query=query, digest=digest, watch=watch and str(watch)
-        )
-
-    async def list_changed_inputs(self, directory: PurePath) -> Sequence[str]:
-        return await self._query(_NAMES_ADAPTER, "list_changed_inputs", directory=str(directory))
-
-    async def list_run_files(self, run_dir: PurePath, *, is_complete: bool) -> dict[str, str]:
-        known_id, known = self._listings.get(str(run_dir))
-        new_id, is_relative, changes = await self._query(
-            _LISTING_ADAPTER, "list_run_files", run_dir=str(run_dir), known_id=known_id, is_complete=is_complete
-        )
-        versions = {name: version for name, version in (known | changes if is_relative else changes).items() if version}
-        if len(versions) <= MAX_SHARED_ENTRIES:  # A host must not be able to make the cache grow forever.
-            self._listings.put(str(run_dir), new_id, versions)
-        return dict(versions)
-
-    async def copy_run_files(self, directory: PurePath, run_dir: PurePath, names: Sequence[str]) -> dict[str, str]:
-        return await self._query(
-            _VERSIONS_ADAPTER, "copy_run_files", directory=str(directory), run_dir=str(run_dir), names=list(names)
-        )
-
-    async def update_run_files(
-        self, directory: PurePath, run_dir: PurePath, changes: Mapping[str, str]
-    ) -> dict[str, str]:
-        versions = await self._call_fenced(
-            "update_run_files", directory=str(directory), run_dir=str(run_dir), changes=dict(changes)
-        )
-        with translate_protocol_errors():
-            return _VERSIONS_ADAPTER.validate_python(versions)
-
-    async def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:
-        return await self._query(_NAMES_ADAPTER, "match_paths", pattern=pattern, roots=roots)
-
-    async def _query(self, adapter: TypeAdapter[T], method: str, **payload: Any) -> T:
-        response = await self._call_with_retry(method, **payload)
-        with translate_protocol_errors():
-            return adapter.validate_python(response)
-
     def close(self) -> None:
         """Close the channel. The remote jobs keep running."""
         if self._channel is not None:
             self._channel.close()
 
-    async def _call_fenced(self, method: str, **payload: Any) -> Any:
-        """Call a remote method that modifies files. If a standby worker has taken over from this one, never return.
+    async def call_for_files(self, method: str, **payload: Any) -> Any:
+        """Call a remote method for `SshJobHost`. If a standby worker has taken over from this one, never return.
 
         In that case this worker soon notices that it has been replaced, and shuts down.
         """
@@ -299,15 +166,7 @@ class RemoteTarget:
 
     async def _call_with_retry(self, method: str, **payload: Any) -> Any:
         """Call a method, retrying with backoff until the helper responds."""
-        backoff, logged_errors = Backoff(self._rng), set[str]()
-        while True:
-            try:
-                return await self._call_once(method, **payload)
-            except UnavailableError as error:
-                if str(error) not in logged_errors:
-                    log.warning("remote host unavailable, retrying", method=method, reason=str(error))
-                logged_errors.add(str(error))
-                await backoff.wait()
+        return await call_with_retry(self._call_once, method, payload, self._rng)
 
     async def _call_once(self, method: str, **payload: Any) -> Any:
         return await (await self._get_channel()).call(method, **payload)

@@ -6,46 +6,41 @@ The jobs keep running after that, because runners and batch systems need neither
 from __future__ import annotations
 
 import asyncio
-import secrets
+import fcntl
+import os
 import sys
-from collections.abc import Awaitable, Callable, Collection, Iterable
+import zlib
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from warrener.core import system
-from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import JobFile
-from warrener.fs.remote_links import RemoteLink
+from warrener.core.errors import FencedError
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.files.base import AbsoluteInputs
+from warrener.files.digests import DigestCache, lock
+from warrener.files.workspace import Workspace, WorkspacePlan
 from warrener.fs.safe_io import open_directory, write_atomically
-from warrener.fs.shared_files import find_changes
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.written_files import WrittenFileTracker
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflows.job_inputs import SourceReader, match_source_paths
 from warrener_plugins.hpc.batch import compute_node_script
-from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 from warrener_plugins.hpc.remote import codec
-from warrener_plugins.hpc.remote.file_cache import (
-    DEFAULT_CACHE_BYTES,
-    JobFileCache,
-    copy_run_files,
-    hash_outputs,
-    read_file_chunk,
-)
-from warrener_plugins.hpc.remote.remote_files import list_changed_inputs
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
-from warrener_plugins.hpc.remote.synced_run_dir import ListingCache, SyncedRunDirectory
+from warrener_plugins.hpc.remote.store_server import StoreRpcHandler
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 """Marks a job that calls a Python function. See `warrener.sdk.job`."""
@@ -76,22 +71,17 @@ def main(options: dict[str, Any]) -> None:
         )
     else:
         target = LocalTarget(root / "attempts", lease_dir=lease_dir)
-    files = JobFileCache(root / "inputs", options["worker"], options.get("cache_bytes", DEFAULT_CACHE_BYTES))
-    serve_rpc(_TargetRpcHandler(root, target, lease_dir, files))
+    serve_rpc(_TargetRpcHandler(root, target, lease_dir))
 
 
-class _TargetRpcHandler:
+class _TargetRpcHandler(StoreRpcHandler):
     """Starts, polls and stops jobs on this host for a remote worker. Each public method is one RPC method."""
 
-    def __init__(
-        self, root: Path, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
-    ) -> None:
-        self._target, self._lease_dir, self._files = target, lease_dir, files
-        self._root, self._listings = root, ListingCache()
-        self._removals = CallBatcher(run_in_one_thread, concurrency=2)
+    def __init__(self, root: Path, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory) -> None:
+        super().__init__(SiteLayout("remote", root))
+        self._target, self._lease_dir = target, lease_dir
+        self._removal_pool = ThreadPoolExecutor(2)
         self._scripts = {path: path.read_bytes() for path in _JOB_SCRIPTS}
-        self._slow_pool = ThreadPoolExecutor(8)
-        """The threads that may read whole files. They must not hold up polls and the worker's heartbeat."""
 
     async def read_active_record(self, host: str) -> Any:
         return await self._lease_dir.read_active_record(host)
@@ -113,9 +103,7 @@ class _TargetRpcHandler:
         if _FUNCTION_VARIABLE in parsed_job.env and parsed_job.argv[0] == "python3" and parsed_job.container is None:
             # This is `python3`, unless that is too old.
             parsed_job = replace(parsed_job, argv=(sys.executable, *parsed_job.argv[1:]))
-        if parsed_job.directory == self._create_tracker(codec.decode_ref(ref)).job_dir:
-            await asyncio.to_thread(self._record_inputs, codec.decode_ref(ref))
-        await asyncio.to_thread(self._restore_scripts, self._target.get_attempt_dir(codec.decode_ref(ref)).parents[1])
+        await asyncio.to_thread(self._restore_scripts, self._site.root)
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)
         return list(result) if isinstance(result, JobPostponed) else None
 
@@ -128,18 +116,6 @@ class _TargetRpcHandler:
                     path.parent.mkdir(parents=True, exist_ok=True)
                     with open_directory(path.parent) as dir_fd:
                         write_atomically(dir_fd, path.name, text)
-
-    def _record_inputs(self, ref: AttemptRef) -> None:
-        with suppress(OSError):  # Without the record, a failed job's inputs are kept too.
-            if not self._target.get_attempt_dir(ref).exists():  # A repeated request may find the job running.
-                self._create_tracker(ref).start()
-
-    async def keep_written_files(self, ref: list[Any], inline_files: list[str]) -> bool:
-        await asyncio.to_thread(self._lease_dir.raise_if_fenced)
-        return await asyncio.to_thread(self._create_tracker(codec.decode_ref(ref), inline_files).keep)
-
-    def _create_tracker(self, ref: AttemptRef, inline_files: Collection[str] = ()) -> WrittenFileTracker:
-        return WrittenFileTracker(SiteLayout("remote", self._target.get_attempt_dir(ref).parents[1]), ref, inline_files)
 
     async def poll(self, jobs: list[Any], timeout_s: float) -> Any:
         handles = [JobHandle(codec.decode_ref(ref), "") for ref in jobs]
@@ -169,13 +145,7 @@ class _TargetRpcHandler:
         return page
 
     async def clean_up(self, jobs: list[Any]) -> Any:
-        return await _gather_errors(map(self._clean_up_job, jobs))
-
-    async def _clean_up_job(self, ref: list[Any]) -> None:
-        await self._target.clean_up(JobHandle(codec.decode_ref(ref), ""))
-        attempt = self._target.get_attempt_dir(codec.decode_ref(ref))
-        if not await self._lease_dir.is_fenced_now():
-            await self._removals.run(partial(self._files.remove, attempt.parent.with_name("work") / attempt.name))
+        return await _gather_errors(self._target.clean_up(JobHandle(codec.decode_ref(ref), "")) for ref in jobs)
 
     async def read(self, ref: list[Any], position: list[Any] | None, max_bytes: int) -> Any:
         reader = self._create_reader(ref, position)
@@ -193,71 +163,74 @@ class _TargetRpcHandler:
     async def read_progress(self, ref: list[Any]) -> str:
         return await asyncio.to_thread(self._create_reader(ref, None).read_progress)
 
-    async def fill_from_cache(self, directory: str, files: list[Any], shared: list[str]) -> Any:
-        return await self._apply_fenced(
-            self._files.fill_from_cache, directory, [JobFile(*file) for file in files], {*shared}
-        )
-
-    async def cache_outputs(self, directory: str, names: list[str]) -> Any:
-        return await self._apply_fenced(self._files.cache_outputs, directory, names)
-
-    async def get_received_bytes(self, directory: str, sha256: str) -> Any:
-        return await self._apply_fenced(self._files.get_received_bytes, directory, sha256)
-
-    async def write(self, directory: str, sha256: str, at: int, data: bytes) -> None:
-        await self._apply_fenced(self._files.write, directory, sha256, at, data)
-
-    async def finish(self, directory: str, sha256: str) -> Any:
-        return await self._apply_fenced(self._files.finish, directory, sha256)
-
-    async def fetch(self, directory: str, name: str, at: int, max_bytes: int) -> bytes:
-        return await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)
-
-    async def list_outputs(self, directory: str, names: list[str]) -> Any:
-        return await self._run_slow(hash_outputs, Path(directory), names)
-
-    async def keep_files(self, files: list[Any], *, copy: bool) -> Any:
-        sources, keep = {RemoteLink(*link): source for link, source in files}, self._files.remote_files.keep
-        return await self._run_slow(
-            lambda: [link.sha256 for link in sources if not keep(link, sources[link], copy=copy)]
-        )
-
-    async def locate_file(self, link: list[Any]) -> Any:
-        return await self._run_slow(self._files.remote_files.locate, RemoteLink(*link))
-
-    async def release_files(self, links: list[Any]) -> None:
-        await self._run_slow(self._files.remote_files.release, [RemoteLink(*link) for link in links])
-
-    async def inspect_inputs(self, query: dict[str, Any], digest: str, watch: str | None) -> Any:
-        return await self._run_slow(self._files.remote_files.inspect_inputs, query, digest, watch)
-
-    async def list_changed_inputs(self, directory: str) -> Any:
-        return await asyncio.to_thread(list_changed_inputs, Path(directory).parent)
-
-    async def list_run_files(self, run_dir: str, known_id: str, *, is_complete: bool) -> Any:
-        """Return a new listing's ID, whether it is relative to the one that the worker knows, and its entries."""
-        directory = SyncedRunDirectory(self._root, Path(run_dir))
-        versions = await asyncio.to_thread(directory.list_versions, is_complete=is_complete)
-        (old_id, old), new_id = self._listings.get(run_dir), secrets.token_hex(8)
-        self._listings.put(run_dir, new_id, versions)
-        return (new_id, True, find_changes(old, versions)) if old_id == known_id else (new_id, False, versions)
-
-    async def copy_run_files(self, directory: str, run_dir: str, names: list[str]) -> Any:
-        return await self._run_slow(copy_run_files, Path(directory), Path(run_dir), names)
-
-    async def update_run_files(self, directory: str, run_dir: str, changes: dict[str, str]) -> Any:
-        return await self._apply_fenced(SyncedRunDirectory(self._root, Path(run_dir)).apply_changes, directory, changes)
+    async def inspect(self, inputs: list[Any], roots: list[str] | None, host: str) -> Any:
+        reader = SourceReader(self._get_access(roots), DigestCache(self._site.digests_dir))
+        return [entry[:-1] for entry in await self._run(reader.list_absolute, AbsoluteInputs(*inputs), host)]
 
     async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
-        return await asyncio.to_thread(self._files.remote_files.match_paths, pattern, roots)
+        def match() -> list[str]:
+            access = self._get_access(roots)
+            access.resolve(pattern.partition("*")[0].rpartition("/")[0] or "/")  # Do not reveal what exists there.
+            for path in (paths := match_source_paths(Path("/"), pattern)):
+                access.resolve(path)
+            return paths
 
-    async def _run_slow(self, function: Callable[..., Any], *args: Any) -> Any:
-        return await asyncio.get_running_loop().run_in_executor(self._slow_pool, function, *args)
+        return await self._run(match)
 
-    async def _apply_fenced(self, change: Callable[..., Any], directory: str, *args: Any) -> Any:
-        """Run a file operation in a thread. Raise `FencedError` instead if a standby worker has replaced the caller."""
-        await asyncio.to_thread(self._lease_dir.raise_if_fenced)
-        return await asyncio.to_thread(change, Path(directory), *args)
+    def _get_access(self, roots: list[str] | None) -> LocalAccess:
+        if roots is None:
+            return LocalAccess(trusts_workflows=True)
+        forbidden = (self._site.root.resolve(),)
+        return LocalAccess(tuple(map(Path, roots)), forbidden=forbidden, setting="WARRENER_STAGE_SFTP")
+
+    async def fill(self, ref: list[Any], project: str, plan: list[Any]) -> Any:
+        def fill() -> list[str]:
+            with self._open_workspace(ref, project) as workspace:
+                try:
+                    return [*workspace.fill(WorkspacePlan.from_json(plan))]
+                except OSError:
+                    workspace.remove()  # On a full disk, jobs that need less space can then go on.
+                    raise
+
+        return await self._run(fill)
+
+    async def collect(self, ref: list[Any], project: str) -> Any:
+        return await self._run(self._use_workspace, ref, project, Workspace.collect)
+
+    async def keep_failed(self, ref: list[Any], project: str, tails: list[str]) -> Any:
+        return await self._run(self._use_workspace, ref, project, lambda workspace: workspace.keep_failed(tails))
+
+    async def remove(self, ref: list[Any]) -> None:
+        with suppress(FencedError):  # The directory belongs to the worker that has taken over.
+            await asyncio.get_running_loop().run_in_executor(
+                self._removal_pool, self._use_workspace, ref, DEFAULT_PROJECT, Workspace.remove
+            )
+
+    def _use_workspace(self, ref: list[Any], project: str, operation: Callable[[Workspace], Any]) -> Any:
+        with self._open_workspace(ref, project) as workspace:
+            return operation(workspace)
+
+    @contextmanager
+    def _open_workspace(self, fields: list[Any], project: str) -> Iterator[Workspace]:
+        """Yield an attempt's directory. Raise `FencedError` if a standby worker has replaced the caller.
+
+        After a disconnect, the previous helper may still be working on the same request, so the directory is locked.
+        """
+        ref = codec.decode_ref(fields)
+        offset = zlib.crc32(ref.file_name.encode()) >> 1
+        with lock(ref):
+            with suppress(OSError):  # Some cluster file systems have no locks.
+                fcntl.lockf(self._lock_file, fcntl.LOCK_EX, 1, offset)
+            try:
+                self._lease_dir.raise_if_fenced()
+                yield Workspace(self._site, ref, project)
+            finally:
+                with suppress(OSError):
+                    fcntl.lockf(self._lock_file, fcntl.LOCK_UN, 1, offset)
+
+    @cached_property
+    def _lock_file(self) -> int:
+        return os.open(self._site.root / "work.lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
 
     def _create_reader(self, ref: list[Any], position: list[Any] | None) -> LocalOutputReader:
         reader = LocalOutputReader(self._target.get_attempt_dir(codec.decode_ref(ref)))

@@ -24,6 +24,7 @@ from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidSettingsError, TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.ids import AttemptRef, new_run_id
 from warrener.core.task_queues import LOCAL_TARGET
+from warrener.files.factory import open_other_sites
 from warrener.plugins import PluginError
 from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
@@ -32,7 +33,6 @@ from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.targets import create_provider
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
 from warrener_services.cli.formatting.terminal import print_stderr
-from warrener_services.job_submission.factory import open_cross_site_stager
 
 _COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is no command $0" >&2; exit 1; }'
 
@@ -158,7 +158,7 @@ async def check_target_host(settings: Settings) -> list[DoctorFinding]:
     if settings.target_address.is_local:  # The checks of this host cover the local target.
         return [
             skipped(HOST_SUBJECT, "jobs run on their worker's host, without a batch system"),
-            *await _check_other_sites(create_provider(settings)),
+            *await _check_other_sites(settings),
         ]
     return [finding async for finding in check_target(settings, quick=True)]
 
@@ -188,7 +188,7 @@ async def check_target(
         yield fault(HOST_SUBJECT, str(error), "check WARRENER_TARGET")
         return
     async with provider:
-        for finding in await _check_other_sites(provider):
+        for finding in await _check_other_sites(settings):
             yield finding
         try:
             findings = await provider.check()
@@ -204,10 +204,10 @@ async def check_target(
             yield fault(HOST_SUBJECT, str(error), remedy)
 
 
-async def _check_other_sites(provider: TargetProvider) -> Sequence[DoctorFinding]:
+async def _check_other_sites(settings: Settings) -> Sequence[DoctorFinding]:
     try:
-        async with open_cross_site_stager(provider) as stager:
-            return [] if stager is None else await stager.check()
+        async with open_other_sites(settings) as sites:
+            return [] if sites is None else await sites.check()
     except (InvalidSettingsError, PluginError) as error:
         return [fault("other sites", str(error), "check WARRENER_OTHER_SITES")]
 

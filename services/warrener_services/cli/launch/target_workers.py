@@ -33,7 +33,6 @@ from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, Un
 from warrener.core.ids import RunId
 from warrener.core.task_queues import get_queue_target, get_queue_targets
 from warrener.db.base import Store, Transaction
-from warrener.fs.remote_files import has_stores, list_stores
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -256,7 +255,7 @@ class TargetWorkers:
         """
         site, servers = SiteLayout(self._settings.site, self._settings.site_dir), dict[str, asyncio.Task[None]]()
         async with asyncio.TaskGroup() as tasks:
-            while has_stores(site):  # The workers of a target that is added later keep running.
+            while site.remote_dir.exists():  # The workers of a target that is added later keep running.
                 for name in [name for name, task in servers.items() if task.done() or name in self._running]:
                     servers.pop(name).cancel()
                 for names in await asyncio.to_thread(_list_requested_targets, site):
@@ -267,13 +266,15 @@ class TargetWorkers:
             await asyncio.Event().wait()
 
     async def _serve_files_of(self, name: str) -> None:
+        from warrener.files.run_files import SiteFiles
+        from warrener.worker.startup import get_site
         from warrener.worker.targets import create_provider
-        from warrener_services.job_submission.remote_files import open_file_manager
+        from warrener_services.job_submission.factory import open_remote_host
 
         try:
             async with (
                 create_provider(self._build_settings(self._read(name) or {})) as provider,
-                open_file_manager(provider, await provider.create_target()),
+                open_remote_host(provider, await provider.create_target(), SiteFiles(get_site(self._settings))),
             ):
                 await asyncio.Event().wait()
         except Exception as error:  # noqa: BLE001 - a plug-in can raise anything
@@ -342,8 +343,11 @@ class TargetWorkers:
 
 def _list_requested_targets(site: SiteLayout) -> list[list[str]]:
     """Return the names of the targets of each store that has requests."""
-    targets = (store.read_target() for store in list_stores(site) if store.list_requests())
-    return [get_queue_targets(target.task_queues) for target in targets if target is not None]
+    from warrener.files.relay import list_hosts, list_requests
+
+    hosts = list_hosts(site)
+    stores = [store for store in {host.store for host in hosts.values()} if list_requests(site, store)]
+    return [get_queue_targets(queue for queue in hosts if hosts[queue].store == store) for store in stores]
 
 
 def _has_inactive(runs: set[RunId], tx: Transaction) -> bool:
@@ -356,18 +360,16 @@ async def _check_target(settings: Settings) -> dict[str, Any]:
     Raises:
         InvalidSettingsError: If the target cannot be used.
     """
-    from warrener.targets.base import RemoteFileTarget
     from warrener.worker.targets import create_provider
-    from warrener_services.job_submission.remote_files import register_store
+    from warrener_services.job_submission.factory import register_job_host
 
     prefix = f"cannot use the target {settings.target}"
     try:
         async with asyncio.timeout(_CHECK_TIMEOUT_S), create_provider(settings) as provider:
             await provider.prepare()
             findings = await provider.check_readiness()
-            if provider.is_remote and isinstance(await provider.create_target(), RemoteFileTarget):
-                # The run's first stage task may start before the target's workers.
-                await asyncio.to_thread(register_store, provider, get_target_name(settings))
+            provider.settings = provider.settings.model_copy(update={"target_name": get_target_name(settings)})
+            await asyncio.to_thread(register_job_host, provider)  # A stage task may start before the target's workers.
     except PluginError as error:
         raise InvalidSettingsError(f"{prefix}: {error} For a host, write ssh://HOST or slurm+ssh://HOST.") from error
     except TimeoutError:

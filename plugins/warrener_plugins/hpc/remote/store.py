@@ -1,0 +1,368 @@
+"""The stores and the jobs' directories on an SSH host, and the stores of other sites.
+
+The host is not trusted. Its responses are validated, and the contents that it sends are verified.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import accumulate, takewhile
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
+
+from pydantic import Field, StrictBytes, TypeAdapter
+
+from warrener.config.settings import Settings
+from warrener.core.doctor_findings import DoctorFinding, fault, ok
+from warrener.core.errors import UnavailableError, WarrenerError
+from warrener.core.ids import AttemptRef
+from warrener.files.base import AbsoluteInputs, ProgressReporter
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
+from warrener.files.manifest import KEY_PATTERN, Entry, parse_entry
+from warrener.files.workspace import CollectedOutputs, FailedOutputs, WorkspacePlan, open_store
+from warrener.fs.project_roots import expand_roots
+from warrener.fs.safe_io import open_regular_file, read_regular_file
+from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
+from warrener.fs.threads import run_in_thread
+from warrener.ssh.connections import SshConnectionPool
+from warrener.targets.provider import OtherSites
+from warrener_plugins.hpc.remote import store_server
+from warrener_plugins.hpc.remote.rpc_channel import (
+    ProtocolError,
+    RemoteHelperRpcChannel,
+    call_with_retry,
+    translate_protocol_errors,
+)
+from warrener_plugins.hpc.remote.ssh import build_url_connector
+from warrener_plugins.hpc.remote.store_server import CHUNK_BYTES, PartialContent
+
+T = TypeVar("T")
+_Count = Annotated[int, Field(ge=0, lt=2**63)]
+_Status = tuple[_Count, _Count, Annotated[int, Field(gt=-(2**63), lt=2**63)]]
+_BOOL, _OFFSET, _BYTES = TypeAdapter(bool), TypeAdapter[int | None](_Count | None), TypeAdapter[bytes](StrictBytes)
+_NAMES, _CONTENTS, _ANYTHING = TypeAdapter(list[str]), TypeAdapter(list[StoredContent]), TypeAdapter[Any](Any)
+_BATCH = TypeAdapter[list[bytes | tuple[int, int, int] | None]](list[StrictBytes | _Status | None])
+
+_MAX_BATCH_KEYS = 2_000
+_MAX_CONCURRENT_CHUNKS = 2
+"""On a slow link, more concurrent chunks would delay all other requests, and the worker would appear to be dead."""
+_MAX_TRANSFER_ROUNDS = 3
+"""How often a large transfer begins. A part that an earlier process has left may be damaged, or may be purged."""
+_MAX_EAGER_BYTES = 256 * 1024
+"""A job's smallest outputs are downloaded at once, up to this total, so that summaries and logs are at hand."""
+_MAX_PATH_CHARS, _MAX_TAIL_CHARS = 4_096, 64 * 1024
+_RECONNECT_DELAY_S = 1.0
+"""How long after a failed login all jobs get the same error, instead of thousands each trying to log in again."""
+_CHECK_TIMEOUT_S = 25.0
+
+
+class StoreConnection:
+    """What all stores on one host share. `call` calls a method of its helper, and waits while that is unreachable."""
+
+    def __init__(self, call: Callable[..., Awaitable[Any]]) -> None:
+        self._call = call
+        self.chunk_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CHUNKS)
+        self.transfer_locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
+
+    async def call(self, result: TypeAdapter[T], method: str, **params: Any) -> T:
+        """Call a method, and validate its result."""
+        try:
+            response = await self._call(method, **params)
+        except RuntimeError as error:
+            raise ProtocolError(str(error)) from error
+        with translate_protocol_errors():
+            return result.validate_python(response)
+
+
+class SshContentStore:
+    """Implements `ContentStore` for a directory behind SSH.
+
+    With `origin`, the directory is that of another site, and the contents are on the job host with that store name.
+    """
+
+    def __init__(self, connection: StoreConnection, project: str, name: str, origin: str = "") -> None:
+        self._connection, self._project, self.name, self._origin = connection, project, name, origin
+
+    async def find_missing(self, keys: Collection[str]) -> set[str]:
+        return {*keys}.intersection(await self._call(_NAMES, "find_missing", keys=[*keys]))
+
+    async def list_contents(self) -> Sequence[StoredContent]:
+        return [
+            content for content in await self._call(_CONTENTS, "list_contents") if KEY_PATTERN.fullmatch(content.key)
+        ]
+
+    async def delete(self, keys: Collection[str]) -> None:
+        await self._call(_ANYTHING, "delete", keys=[*keys])
+
+    async def put(self, files: Mapping[str, Path], on_progress: ProgressReporter) -> None:
+        large: list[str] = []
+        batches = _read_batches(files, large)
+        while True:
+            async with self._connection.chunk_semaphore:
+                if not (contents := await run_in_thread(next, batches, {})):
+                    break
+                if not await self._call(_BOOL, "put_batch", contents=contents):
+                    raise DigestMismatchError("a file changed while it was uploaded")
+            on_progress(sum(map(len, contents.values())))
+        for key in large:
+            async with self._connection.transfer_locks.setdefault((self._project, key), asyncio.Lock()):
+                with open_regular_file(files[key]) as file:
+                    if not await self._upload(key, file.fileno(), on_progress):
+                        raise DigestMismatchError(f"{files[key].name} changed while it was uploaded")
+
+    async def _upload(self, key: str, descriptor: int, on_progress: ProgressReporter) -> bool:
+        stats, report_position = os.fstat(descriptor), _track_position(on_progress)
+        for _ in range(_MAX_TRANSFER_ROUNDS):
+            if (at := await self._call(_OFFSET, "begin_upload", key=key, size_bytes=stats.st_size)) is None:
+                report_position(stats.st_size)
+                return True
+            is_resumed, previous = at > 0, -1
+            while previous < at < stats.st_size:
+                async with self._connection.chunk_semaphore:
+                    data = await run_in_thread(os.pread, descriptor, CHUNK_BYTES, at)
+                    previous, at = at, await self._call(_OFFSET, "write_chunk", key=key, at=at, data=data) or 0
+                report_position(at)
+            if await self._call(_BOOL, "finish_upload", key=key, mode=stats.st_mode, mtime_ns=stats.st_mtime_ns):
+                return True
+            if at >= stats.st_size and not is_resumed:
+                break
+        return False
+
+    async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
+        pending, missing = [*dict.fromkeys(keys)], set[str]()
+        if self._origin:
+            await self._call(_ANYTHING, "fetch_from_host", store=self._origin, keys=pending)
+        while pending:
+            items = await self.get_batch(pending[:_MAX_BATCH_KEYS], into)
+            del pending[: len(items)]
+            for key, item in items.items():
+                if isinstance(item, int):
+                    on_progress(item)
+                elif item is None or not await self._download(key, item, into, on_progress):
+                    missing.add(key)
+        await run_in_thread(into.sync, keys)
+        return missing
+
+    async def get_batch(self, keys: Sequence[str], into: DirectoryStore) -> dict[str, int | _Status | None]:
+        """Examine at least the first key, and copy the small contents.
+
+        Returns:
+            For each examined key, the size of the content that was copied, the status of a large one, or None.
+        """
+
+        def receive(key: str, item: bytes | _Status | None) -> int | _Status | None:
+            if not isinstance(item, bytes):
+                return item
+            into.receive(key, [item])
+            return len(item)
+
+        async with self._connection.chunk_semaphore:
+            if not (items := await self._call(_BATCH, "get_batch", keys=keys)):
+                raise ProtocolError("the remote host sent a malformed response")
+            return await run_in_thread(
+                lambda: {key: receive(key, item) for key, item in zip(keys, items, strict=False)}
+            )
+
+    async def _download(self, key: str, status: _Status, into: DirectoryStore, on_progress: ProgressReporter) -> bool:
+        (size_bytes, mode, mtime_ns), report_position = status, _track_position(on_progress)
+        lock = self._connection.transfer_locks.setdefault((str(into.root), key), asyncio.Lock())
+        has_waited = lock.locked()
+        async with lock:
+            if has_waited and not await run_in_thread(into.find_missing, [key]):
+                return True
+            partial = await run_in_thread(PartialContent, into, key)
+            for _ in range(_MAX_TRANSFER_ROUNDS):
+                previous, at = -1, await run_in_thread(partial.get_size, size_bytes)
+                while previous < at < size_bytes:
+                    async with self._connection.chunk_semaphore:
+                        data = await self._call(_BYTES, "read_chunk", key=key, at=at)
+                        previous, at = at, await run_in_thread(partial.write, at, data)
+                    report_position(at)
+                if await run_in_thread(partial.finish, mode, mtime_ns):
+                    return True
+        return False
+
+    async def _call(self, result: TypeAdapter[T], method: str, **params: Any) -> T:
+        return await self._connection.call(result, method, project=self._project, **params)
+
+
+def _read_batches(files: Mapping[str, Path], large: list[str]) -> Iterator[dict[str, bytes]]:
+    """Yield the contents of the small files by key, and append the keys of the others to `large`."""
+    batch, size_bytes = dict[str, bytes](), 0
+    for key, path in files.items():
+        with open_regular_file(path) as file:
+            if os.fstat(file.fileno()).st_size > CHUNK_BYTES:
+                large.append(key)
+                continue
+            batch[key] = file.read(CHUNK_BYTES + 1)
+        if (size_bytes := size_bytes + len(batch[key])) >= CHUNK_BYTES or len(batch) == _MAX_BATCH_KEYS:
+            yield batch
+            batch, size_bytes = {}, 0
+    yield batch
+
+
+def _track_position(on_progress: ProgressReporter) -> Callable[[int], None]:
+    """Return a function that reports how far a transfer has come, without counting any byte twice."""
+    reached = 0
+
+    def report(at: int) -> None:
+        nonlocal reached
+        on_progress(max(0, at - reached))
+        reached = max(reached, at)
+
+    return report
+
+
+class SshJobHost:
+    """Implements `RemoteJobHost` by calling the helper that also runs the jobs.
+
+    Args:
+        call: Calls a method of that helper, and waits while it is unreachable.
+        site: Warrener's directories on the host.
+        name: The name by which users reach the host.
+        store_name: The name of its store.
+        own_site: The worker's site.
+        roots: The directories on the host in which jobs may have inputs, or None if they may be anywhere.
+    """
+
+    is_local = False
+
+    def __init__(
+        self, call: Callable[..., Awaitable[Any]], site: SiteLayout, name: str, *, store_name: str,
+        own_site: SiteLayout, roots: Sequence[str] | None,
+    ) -> None:  # fmt: skip
+        self.site, self.name, self._connection = site, name, StoreConnection(call)
+        self._store_name, self._own_site, self._roots = store_name, own_site, roots
+
+    def get_store(self, project: str) -> SshContentStore:
+        return SshContentStore(self._connection, project, self._store_name)
+
+    def _list_roots(self) -> list[str] | None:
+        return None if self._roots is None else expand_roots(self._roots)
+
+    async def match_paths(self, pattern: str) -> list[str]:
+        return await self._connection.call(_NAMES, "match_paths", pattern=pattern, roots=self._list_roots())
+
+    async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
+        del project
+        found = await self._connection.call(
+            _ANYTHING, "inspect", inputs=inputs, roots=self._list_roots(), host=self.name
+        )
+        with translate_protocol_errors():
+            entries = await run_in_thread(lambda: [Entry(*parse_entry(fields)[:6]) for fields in found])
+        if not all(entry.path.startswith("/") for entry in entries):
+            raise ProtocolError("the remote host sent a malformed response")
+        return entries
+
+    async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
+        inputs, support = ([entry[:-1] for entry in entries] for entries in (plan.inputs, plan.support))
+        fields = plan._replace(inputs=inputs, support=support)  # type: ignore[arg-type]
+        missing = {*await self._connection.call(_NAMES, "fill", ref=ref, project=project, plan=fields)}
+        if missing and not missing <= {entry.key for entry in (*plan.inputs, *plan.support) if entry.path[0] != "/"}:
+            raise ProtocolError("the remote host has requested a file that is not an input of the job")
+        return missing
+
+    async def collect(self, ref: AttemptRef, project: str) -> CollectedOutputs:
+        fields = await self._connection.call(_ANYTHING, "collect", ref=ref, project=project)
+        with translate_protocol_errors():
+            collected = await run_in_thread(CollectedOutputs.from_json, fields)
+        entries = [Entry(*entry[:8]) for entry in collected.entries]
+        sizes = {entry.key: entry.size_bytes for entry in entries if entry.kind == "file"}
+        keys, local = sorted(sizes, key=sizes.__getitem__)[:_MAX_BATCH_KEYS], open_store(self._own_site, project)
+        if count := len([*takewhile(_MAX_EAGER_BYTES.__ge__, accumulate(map(sizes.__getitem__, keys)))]):
+            with suppress(OSError):  # They are on the host in any case.
+                await self.get_store(project).get_batch(keys[:count], local)
+        return collected._replace(entries=entries)
+
+    async def keep_failed(self, ref: AttemptRef, project: str, tails: Collection[str]) -> FailedOutputs:
+        fields = await self._connection.call(_ANYTHING, "keep_failed", ref=ref, project=project, tails=[*tails])
+        with translate_protocol_errors():
+            directory, written, ends, linked, _ = fields
+            return FailedOutputs(
+                str(self.site.get_failed_dir(ref)) if directory else "",
+                [str(name)[:_MAX_PATH_CHARS] for name in written[:_MAX_BATCH_KEYS]],
+                {name: str(ends[name])[-_MAX_TAIL_CHARS:] for name in tails if name in ends},
+                [str(name)[:_MAX_PATH_CHARS] for name in linked[:_MAX_BATCH_KEYS]],
+            )
+
+    async def remove(self, ref: AttemptRef) -> None:
+        with suppress(OSError):  # The periodic cleanup removes anything that is left.
+            await self._connection.call(_ANYTHING, "remove", ref=ref)
+
+
+class SshOtherSites(OtherSites):
+    """Reaches the sites in `WARRENER_OTHER_SITES`, with one connection to each."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._own_root = settings.site_dir
+        self._sites = {name: _SiteClient(name, url, settings) for name, url in settings.site_urls.items()}
+
+    def open_store(self, project: str, site: str, origin: str = "") -> SshContentStore | None:
+        client = self._sites.get(site)
+        return None if client is None else SshContentStore(client.connection, project, f"site:{site}", origin)
+
+    async def check(self) -> Sequence[DoctorFinding]:
+        return await asyncio.gather(*map(self._check_site, self._sites))
+
+    async def _check_site(self, name: str) -> DoctorFinding:
+        subject, remedy = f"site {name}", "see WARRENER_OTHER_SITES in docs/operating/sites.md"
+        try:
+            found = str(await asyncio.wait_for(self._sites[name].call_once("get_site_dir_id"), _CHECK_TIMEOUT_S))
+        except (WarrenerError, OSError) as error:
+            return fault(subject, str(error) or "no response", remedy)
+        with suppress(OSError):
+            if read_regular_file(self._own_root / SITE_ID_FILE, 100) == found.encode():
+                return fault(subject, "the URL points to this worker's own site directory", remedy)
+        return ok(subject, f"the URL points to a site directory; that site's workers must have WARRENER_SITE={name}")
+
+    async def close(self) -> None:
+        for client in self._sites.values():
+            await client.pool.close()
+
+
+class _SiteClient:
+    """The channel to the helper at another site, which is opened on first use and after a disconnect."""
+
+    def __init__(self, name: str, url: str, settings: Settings) -> None:
+        self.pool = SshConnectionPool.from_settings(settings, user=urlsplit(url).username or "")
+        self.connection = StoreConnection(lambda method, **params: call_with_retry(self.call_once, method, params))
+        self._name = name
+        self._connect = build_url_connector(
+            self.pool,
+            url,
+            settings.other_sites_python,
+            module=store_server.__name__,
+            site=name,
+            root_must_exist=True,
+            python_setting="WARRENER_OTHER_SITES_PYTHON",
+        )
+        self._channel: RemoteHelperRpcChannel | None = None
+        self._connect_lock = asyncio.Lock()
+        self._last_error, self._retry_at_s = "", 0.0
+
+    async def call_once(self, method: str, **params: Any) -> Any:
+        try:
+            return await (await self._get_channel()).call(method, **params)
+        except UnavailableError as error:
+            raise UnavailableError(f"site {self._name} cannot be reached: {error}") from error
+
+    async def _get_channel(self) -> RemoteHelperRpcChannel:
+        async with self._connect_lock:
+            if self._channel is not None and not self._channel.is_closed:
+                return self._channel
+            if time.monotonic() < self._retry_at_s:
+                raise UnavailableError(self._last_error)
+            if self._channel is not None:
+                self._channel.close()
+            try:
+                self._channel = await self._connect()
+            except UnavailableError as error:
+                self._last_error, self._retry_at_s = str(error), time.monotonic() + _RECONNECT_DELAY_S
+                raise
+            return self._channel
