@@ -21,7 +21,6 @@ from typing import Any
 
 import structlog
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
-from warrener_services.job_submission.file_stager import JobFileStager
 
 from warrener.broker.factory import open_broker
 from warrener.client.gateway_address import build_gateway_address
@@ -30,6 +29,7 @@ from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
 from warrener.core.task_kinds import TaskKind
 from warrener.db.store import open_store
+from warrener.files.run_files import SiteFiles
 from warrener.messages.signing import create_keys
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
@@ -42,6 +42,9 @@ from warrener_plugins.workflow_testing.definitions import STUB_APP
 from warrener_plugins.workflow_testing.stubs import StubbingJobExecutor, StubbingStageExecutor, StubCallExecutor, Stubs
 from warrener_services.env_setup import __main__ as env_setup
 from warrener_services.gateway import __main__ as gateway
+from warrener_services.job_submission.code_fetcher import CodePackageFetcher
+from warrener_services.job_submission.job_files import JobFiles
+from warrener_services.job_submission.local_host import LocalJobHost
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 from warrener_services.scheduler import __main__ as scheduler
 
@@ -183,11 +186,14 @@ async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
     urls = UrlInputFetcher(site, settings)
     with (
         closing(LocalTarget(site.attempts_dir)) as target,
-        closing(JobFileStager(target, site, gateway=settings.gateway_url, access=access, url_inputs=urls)) as stager,
+        closing(LocalJobHost(site, access, settings.host)) as host,
     ):
         name = get_worker_name(settings, TaskKind.JOB)
+        files = JobFiles(
+            host, SiteFiles(site), access, CodePackageFetcher(site.packages_dir, settings.gateway_url), urls
+        )
         executor = StubbingJobExecutor(
-            stubs, target, settings.secrets_dir, site=site, worker=name, stager=stager, inherit_env=True
+            stubs, target, settings.secrets_dir, site=site, worker=name, files=files, inherit_env=True
         )
         try:
             await run_worker(settings, None, executor)

@@ -170,6 +170,7 @@ class _ResultReader:
     def read_run(self, run: str, value: Any = None) -> RunResult:
         detail = self._client.get_status(run, max_tasks=0)
         directory = self._site.get_run_dir(RunId(run))
+        self._client.get_run_directory(run)  # This brings the directory up to date.
         views = [view for view in self._iter_tasks(run) if not view.name.startswith(GENERATED_TASK_PREFIX)]
         prefix = self._stubs.get_prefix(detail.workflow)
         self.names += [prefix + view.name for view in views]

@@ -14,6 +14,7 @@ import traceback
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
@@ -25,22 +26,25 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import suggest_name
+from warrener.files.delivery import open_delivery
+from warrener.files.manifest import Entry
 from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import VALUES_DIR, SerializationError
 from warrener.sdk.job import decode_argument
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Encoder
-from warrener.sdk.storage import ValueStore
+from warrener.sdk.storage import ValueStore, hash_file
 from warrener.sdk.values import to_parameter
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflows.job_inputs import resolve_inputs
+from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
 from warrener_plugins.workflow_testing.definitions import iter_workflows
 from warrener_plugins.workflow_testing.models import Command, Files
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.functions import CODE_DIR, get_staging_spec
 
 
 def get_map_name(name: str) -> str:
@@ -216,20 +220,35 @@ class StubbingJobExecutor(JobExecutor):
         if self._stubs.find_name(assignment) is None:
             return await super()._execute_job(assignment)
         dispatch, spec = assignment.dispatch, assignment.parse_spec(JobSpec)
-        run_dir = self._stager.get_run_dir(dispatch)
-        # A stub reads its inputs in place, and they need not exist.
-        staged = spec.model_copy(update={"inputs": (), "produced": (), "directory": None, "code": None})
-        staged = staged.model_copy(update={"needs_directory": False, "argv": ("true",)})
-        await run_in_thread(partial(run_dir.mkdir, parents=True, exist_ok=True))
-        await self._stager.stage_inputs(dispatch, staged)
-        directory = self._stager.get_work_dir(dispatch.ref) if staged.declares_files else run_dir
-        resolve = partial(resolve_inputs, get_staging_spec(spec), run_dir, self._stager.access, missing_ok=True)
-        inputs = {found.file.name: found.path for found in await run_in_thread(resolve)}
+        # A stub writes to an empty private directory. It reads its inputs elsewhere, and they need not exist.
+        empty = JobSpec(argv=("true",), outputs=spec.outputs).model_copy(update={"temporary": spec.temporary})
+        alone = replace(assignment, dispatch=dispatch.model_copy(update={"layers": []}))
+        await self._files.stage(alone, empty, {}, lambda _: None)
+        directory, files = self._files.get_job_dir(dispatch, empty), self._files.open(dispatch)
+        code_dir = self._site.get_code_dir(dispatch.project, spec.code) if spec.code and not spec.function else None
+        if spec.code and code_dir:
+            await self._files.code_fetcher.install(spec.code, dispatch.code_address, lambda _: None, code_dir)
+        upstream, reader = await files.load(dispatch.layers), SourceReader(self._files.access, None)
+        found = await run_in_thread(lambda: InputResolver(spec, upstream, reader, code_dir).resolve(missing_ok=True))
         call = self._call_command_stub if spec.function is None else self._call_function_stub
-        output = await call(assignment, spec, inputs, directory)
-        if spec.outputs:
-            await self._publish_outputs(assignment, spec.outputs)
+        output = await call(assignment, spec, await self._check_out(dispatch, found.entries), directory)
+        await self._files.collect(assignment, empty, lambda _: None)
         return output
+
+    def _get_inputs_dir(self, dispatch: Dispatch) -> Path:
+        """Return where a stub gets the outputs of other tasks. They stay there, because the test may examine them."""
+        return self._site.root / "stub-inputs" / dispatch.ref.file_name
+
+    async def _check_out(self, dispatch: Dispatch, entries: Sequence[Entry]) -> dict[str, Path]:
+        """Return an absolute path for each file among some entries."""
+        directory, stored = self._get_inputs_dir(dispatch), [entry for entry in entries if not entry.source]
+
+        def place() -> None:
+            with open_delivery(directory, self._files.open(dispatch).local) as delivery:
+                delivery.place(stored)
+
+        await run_in_thread(place)
+        return {entry.path: Path(entry.source or directory / entry.path) for entry in entries if entry.kind == "file"}
 
     async def _call_command_stub(
         self, assignment: AssignedAttempt, spec: JobSpec, inputs: dict[str, Path], directory: Path
@@ -246,9 +265,12 @@ class StubbingJobExecutor(JobExecutor):
     async def _call_function_stub(
         self, assignment: AssignedAttempt, spec: JobSpec, inputs: dict[str, Path], directory: Path
     ) -> Json:
-        name, run_dir = assignment.dispatch.task_name, self._stager.get_run_dir(assignment.dispatch)
-        await self._functions.stage(assignment.dispatch, spec, lambda _: None)
-        store = ValueStore(run_dir / VALUES_DIR, [run_dir / CODE_DIR / (spec.code or "none") / VALUES_DIR], sync=False)
+        dispatch, name = assignment.dispatch, assignment.dispatch.task_name
+        await self._check_out(dispatch, await self._functions.list_support(dispatch, spec, lambda _: None))
+        readable = (self._get_inputs_dir(dispatch), self._functions.get_code_dirs(dispatch, spec)["code"])
+        store = ValueStore(
+            self._functions.get_values_dir(dispatch), [path / VALUES_DIR for path in readable], sync=False
+        )
         function = self._stubs.functions.get(get_map_name(name))
         arguments = await run_in_thread(
             lambda: {
@@ -269,14 +291,20 @@ class StubbingStageExecutor(StageExecutor):
         super().__init__(transfers)
         self._stubs = stubs
 
-    async def execute(self, assignment: AssignedAttempt) -> Json:
-        dispatch = assignment.dispatch
-        if "items" not in dispatch.body or self._stubs.find_name(assignment) is None:
-            return await super().execute(assignment)
-        items = assignment.parse_spec(StageTaskSpec).items
+    async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
+        if not assignment.dispatch.body.get("items") or self._stubs.find_name(assignment) is None:
+            return await super()._execute(assignment, run)
+        items, directory = assignment.parse_spec(StageTaskSpec).items, run.directory.path
         value = await self._stubs.call(assignment, {"items": [{"from": one.source, "to": one.to} for one in items]})
-        directory = assignment.site.get_run_dir(dispatch.run, dispatch.project)
-        output = await run_in_thread(_write_files, value, directory, [one.to for one in items if one.is_incoming])
+
+        def write() -> Any:
+            output = _write_files(value, directory, [one.to for one in items if one.is_incoming])
+            paths = [path for path in directory.rglob("*") if path.is_file()]
+            run.add_outputs((str(path.relative_to(directory)), hash_file(str(path))) for path in paths)
+            return output
+
+        output = await run_in_thread(write)
+        await run.commit()
         return _encode(to_parameter, output)
 
 
