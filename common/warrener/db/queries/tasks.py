@@ -506,7 +506,7 @@ class TaskQueries(BaseQueries):
             tasks.c.files.is_not(None),
             tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) == 0,
         )
-        return self._connection.execute(query).tuples().all()
+        return self._connection.execute(query).all()
 
     def get_files(self, run: RunId, numbers: Sequence[int]) -> dict[int, str]:
         """Return the `files` column of those of some tasks that have succeeded, and have a value in it."""
