@@ -12,6 +12,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from graphlib import TopologicalSorter
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -135,6 +136,8 @@ def find_missing_inputs(
         code: The workflow's code package.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
     """
+    if is_remote and (misplaced := [*islice(_find_jobs_in_project(definition), MAX_PROBLEMS)]):
+        return misplaced
     if definition.directory is not None and not Path(definition.directory).is_dir():
         return []  # The workflow names a directory on the workers.
     tasks = (task for workflow in (definition, *definition.children.values()) for task in workflow.task_templates)
@@ -150,6 +153,19 @@ def find_missing_inputs(
             if len(problems) > MAX_PROBLEMS:
                 return list(problems.values())
     return list(problems.values())
+
+
+def _find_jobs_in_project(definition: WorkflowDefinition) -> Iterator[ValidationProblem]:
+    """Yield a problem for each job that would need the workflow's directory on the run's remote target."""
+    message = (
+        "the target has its own file system, so the task cannot have `workdir: project`; declare its files and set "
+        "`workdir: private`, or give it `target: local`"
+    )
+    workflows = [((), definition), *((("workflows", name), child) for name, child in definition.children.items())]
+    for prefix, workflow in workflows:
+        for task in workflow.task_templates:
+            if task.kind is TaskKind.JOB and task.spec.get("workdir") == "project" and not task.spec.get("target"):
+                yield ValidationProblem((*prefix, "tasks", task.name), message)
 
 
 def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[str]:

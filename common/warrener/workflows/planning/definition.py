@@ -83,7 +83,7 @@ from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.data_fields import split_map_data
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
 from warrener.workflows.spec.external_jobs import has_external_jobs
-from warrener.workflows.spec.params import ParamSpec, resolve_params
+from warrener.workflows.spec.params import ParamSpec, get_project_paths, resolve_params
 from warrener.workflows.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
 from warrener.workflows.spec.secrets import extract_secrets, validate_secret_params
 from warrener.workflows.spec.software import merge_software
@@ -303,8 +303,11 @@ class WorkflowDefinition:
         with _wrap_template_errors():
             problems = [] if problems is None else problems
             parsed = self._get_tasks(context, eval_budget, problems)
+            relative = get_project_paths(self.params, filled, self.directory)
             shared = self._shared_plans if parsed is self._tasks else {}
-            tasks, size = plan_tasks(parsed, context, run.priority, eval_budget, problems, shared_plans=shared)
+            tasks, size = plan_tasks(
+                parsed, context, run.priority, eval_budget, problems, shared_plans=shared, command_params=relative
+            )
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
         if run.is_throttled and "" not in self.groups:

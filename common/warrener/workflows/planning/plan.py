@@ -205,11 +205,13 @@ def plan_tasks(
     problems: list[ValidationProblem],
     *,
     shared_plans: dict[int, TaskPlan],
+    command_params: Mapping[str, Json],
 ) -> tuple[tuple[TaskPlan, ...], int]:
     """Plan the tasks of a run. Return the task plans and the total size of their specs.
 
     `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`. `shared_plans`
     collects the plans that later runs can reuse, by task number. Reuse changes neither the result nor the cost.
+    `command_params` replaces some parameters in the jobs that run a command.
 
     Raises:
         InvalidWorkflowError: If any task cannot be planned. The details are also added to `problems`.
@@ -217,12 +219,14 @@ def plan_tasks(
     tasks, size = [], 0
     eval_budget.cost += _TASK_COST * len(parsed)
     large = LargeParameters(known["params"])
+    for_commands = {**known, "params": {**known["params"], **command_params}}
     for task in parsed:
         if (planned := shared_plans.get(task.plan.n)) is not None:
             eval_budget.cost += _SPEC_COST + len(planned.spec_json)
         else:
             cost_before = eval_budget.cost
-            planned = _plan_task(_refer_to_large_params(task, large), known, eval_budget, problems)
+            context = for_commands if task.plan.kind is TaskKind.JOB and "function" not in task.plan.spec else known
+            planned = _plan_task(_refer_to_large_params(task, large), context, eval_budget, problems)
             if not problems and _is_reusable(task, planned, eval_budget.cost - cost_before):
                 shared_plans[planned.n] = planned
         if priority is not None and priority != planned.priority:

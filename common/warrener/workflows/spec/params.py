@@ -251,6 +251,21 @@ def resolve_params(
     return filled
 
 
+def get_project_paths(
+    specs: Mapping[str, ParamSpec], values: Mapping[str, Json], directory: str | None
+) -> dict[str, str]:
+    """Return the `file` parameters that are inside the workflow's directory, as paths relative to it.
+
+    Commands get them in this form, which is valid on every target.
+    """
+    prefix, files = f"{directory}/", {name: values[name] for name, spec in specs.items() if spec.type == "file"}
+    return {
+        name: "./" * path.startswith("-", len(prefix)) + path.removeprefix(prefix)
+        for name, path in files.items()
+        if directory is not None and isinstance(path, str) and path.startswith(prefix)
+    }
+
+
 def _parse_param(name: str, spec: Json, problems: list[ValidationProblem], base_path: JsonPath) -> ParamSpec:
     """Parse one parameter. A mapping is a full declaration. Any other value is the default, and implies the type."""
     path: JsonPath = (*base_path, name)
