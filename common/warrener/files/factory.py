@@ -12,7 +12,6 @@ from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
 
 if TYPE_CHECKING:
-    from warrener.files.base import ContentStore
     from warrener.targets.provider import OtherSites
 
 
@@ -28,11 +27,5 @@ def open_other_sites(settings: Settings) -> AbstractAsyncContextManager[OtherSit
 @asynccontextmanager
 async def open_site_files(settings: Settings, site: SiteLayout) -> AsyncIterator[SiteFiles]:
     """Yield the stores that a process with these settings can reach from its site."""
-
-    def open_store(project: str, name: str) -> ContentStore | None:
-        if sites is not None and name.startswith("site:"):  # `site:SITE/STORE` is a job host of that site.
-            return sites.open_store(project, *name.removeprefix("site:").split("/", 1))
-        return None
-
     async with open_other_sites(settings) as sites:
-        yield SiteFiles(site, open_store)
+        yield SiteFiles(site, other_sites=sites)

@@ -19,6 +19,7 @@ from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.files.run_directory import update_run_directory
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import RunSite
 from warrener.messages.files import Layer
 from warrener.messages.run_files import (
     LAYER_PAGE,
@@ -131,7 +132,9 @@ class FileRequestHandler:
         try:
             if request.action not in ("read", "view"):
                 return await examine_jobs(request) if examine_jobs else RunFileResponse(error="it has no job worker")
-            files = self.stores.open(request.project, run_site=request.run_site)
+            files = self.stores.open(
+                request.project, run_site=RunSite(name=request.run_site) if request.run_site else None
+            )
             if (tree := self._trees.get(key := (request.project, tuple(request.layers)))) is None:
                 view = await files.load(request.layers)
                 tree = self._trees[key] = await run_in_thread(lambda: _Tree.build(view.combine()))

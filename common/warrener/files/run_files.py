@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
@@ -24,8 +25,11 @@ from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.messages.dispatches import Dispatch
+from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import FilesRequest, Layer
+
+if TYPE_CHECKING:
+    from warrener.targets.provider import OtherSites
 
 _MAX_CACHED_ENTRIES = 500_000
 _MIN_REPORTED_BYTES = 1024 * 1024
@@ -81,12 +85,18 @@ class SiteFiles:
         open_store: Returns a project's store by its name, or None if this worker cannot reach it. The stores of the
             site's job hosts need no such function.
         home: The name of the store in which runs keep their files, unless that is the site's directory.
+        other_sites: The sites whose runs may have jobs on this worker.
     """
 
     def __init__(
-        self, site: SiteLayout, open_store: Callable[[str, str], ContentStore | None] = lambda *_: None, home: str = ""
+        self,
+        site: SiteLayout,
+        open_store: Callable[[str, str], ContentStore | None] = lambda *_: None,
+        home: str = "",
+        other_sites: OtherSites | None = None,
     ) -> None:
         self.site, self._open_store, self.home = site, open_store, home
+        self.other_sites = other_sites
         self.manifests: dict[tuple[str, str], Manifest] = {}
         """The manifests that were read recently, by project and digest."""
         self.cached_entries = 0
@@ -95,23 +105,26 @@ class SiteFiles:
         """Return a project's store by its name, or None if this worker knows no such store."""
         return self._open_store(project, name) or open_relayed_store(self.site, project, name)
 
-    def open(self, project: str, report_wait: WaitReporter = lambda _: None, *, run_site: str = "") -> RunFiles:
-        """Return the files of a project's runs. `run_site` names the site of a run, if that is not the worker's.
+    def open(
+        self, project: str, report_wait: WaitReporter = lambda _: None, *, run_site: RunSite | None = None
+    ) -> RunFiles:
+        """Return the files of a project's runs. `run_site` is the site of a run, if that is not the worker's.
 
         Raises:
             TaskFailedError: If this worker cannot reach the run's home store.
         """
         wait_reporter.set(report_wait)
-        name = self.home or (run_site and f"site:{run_site}")
-        home = self.open_store(project, name) if name else None
-        if name and home is None:
+        if self.home or run_site is None:
+            home = self.open_store(project, self.home) if self.home else None
+            return RunFiles(self, project, home, report_wait)
+        if self.other_sites is None or (home := self.other_sites.open_store(project, run_site)) is None:
             raise TaskFailedError(
                 FailureCause.REJECTED,
-                f"the run's files are at site {run_site}, which this worker cannot access; if that is the right "
-                f"site, set WARRENER_OTHER_SITES={run_site}=ssh://HOST/DIRECTORY on the worker, "
+                f"the run's files are at site {run_site.name}, which this worker cannot access; if that is the right "
+                f"site, set WARRENER_OTHER_SITES={run_site.name}=ssh://HOST/DIRECTORY on the worker, "
                 "where DIRECTORY is that site's WARRENER_SITE_ROOT",
             )
-        return RunFiles(self, project, home, report_wait)
+        return RunFiles(self, project, home, report_wait, run_site)
 
 
 class RunFiles:
@@ -121,7 +134,15 @@ class RunFiles:
         local: The project's store in the directory of the worker's site.
     """
 
-    def __init__(self, site: SiteFiles, project: str, home: ContentStore | None, report_wait: WaitReporter) -> None:
+    def __init__(
+        self,
+        site: SiteFiles,
+        project: str,
+        home: ContentStore | None,
+        report_wait: WaitReporter,
+        run_site: RunSite | None = None,
+    ) -> None:
+        self._run_site = run_site
         self._site, self._project, self._home, self._report_wait = site, project, home, report_wait
         self.local = open_store(site.site, project)
 
@@ -265,8 +286,8 @@ class RunFiles:
     def _group_by_store(self, files: Iterable[Entry]) -> Iterable[tuple[ContentStore | None, list[Entry]]]:
         for name, group in groupby(sorted(files, key=lambda entry: entry.store), lambda entry: entry.store):
             store = self._site.open_store(self._project, name) if name else self._home
-            if store is None and self._home is not None and self._home.name.startswith("site:"):
-                store = self._site.open_store(self._project, f"{self._home.name}/{name}")
+            if store is None and self._run_site is not None and self._site.other_sites is not None:
+                store = self._site.other_sites.open_store(self._project, self._run_site, name)
             yield store, [*group]
 
     async def _download(self, store: ContentStore, files: Sequence[Entry]) -> set[str]:

@@ -26,6 +26,7 @@ from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.dispatches import RunSite
 from warrener.plugins import PluginGroup
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups
@@ -61,11 +62,11 @@ class ResolvedImage(NamedTuple):
 class OtherSites(AsyncCloseable, Protocol):
     """The sites in `WARRENER_OTHER_SITES`, which have the files of a worker's cross-site jobs."""
 
-    def open_store(self, project: str, site: str, origin: str = "") -> ContentStore | None:
+    def open_store(self, project: str, site: RunSite, origin: str = "") -> ContentStore | None:
         """Return a project's store at a site, with the name `site:SITE`, or None if that site is not listed.
 
         With `origin`, its `get` also finds the contents that have stayed in the store with that name, on one of that
-        site's job hosts.
+        site's job hosts. Its methods raise `TaskFailedError` if the site is not the expected one, or stays unreachable.
         """
         ...
 

@@ -58,18 +58,21 @@ async def list_remote_glob_items(
 ) -> dict[str, Json] | None:
     """Return the items of an absolute glob whose jobs run on a remote target, or None for any other glob.
 
-    The errors are those of `list_glob_items` and `RemoteStore.request`.
+    A glob inside the workflow's directory is also left to `list_glob_items`, which raises the same errors.
     """
-    from warrener.fs.remote_files import find_store
+    from warrener.core.ids import DEFAULT_PROJECT
+    from warrener.files.base import wait_reporter
+    from warrener.files.relay import RelayedStore, list_hosts
+    from warrener.fs.project_roots import current_project
     from warrener.fs.threads import run_in_thread
 
-    if not spec.pattern.startswith("/") or (store := await run_in_thread(find_store, site, spec.task_queue)) is None:
+    if not spec.pattern.startswith("/") or spec.pattern.startswith(f"{spec.directory}/"):
         return None
-    pattern = normalize_path(to_star_pattern(spec.pattern))
-    paths = await store.request(
-        "match", report_wait, wait_for_host=wait_for_host, pattern=pattern, directory=spec.directory
-    )
-    return _build_items(spec, paths, f"on {store.host}")
+    if (host := (await run_in_thread(list_hosts, site)).get(spec.task_queue)) is None:
+        return None
+    wait_reporter.set(report_wait)
+    store = RelayedStore(site, current_project.get() or DEFAULT_PROJECT, host.store, can_wait=wait_for_host)
+    return _build_items(spec, await store.match_paths(normalize_path(to_star_pattern(spec.pattern))), f"on {host.host}")
 
 
 async def list_url_glob_items(spec: GlobListingSpec, transfer: ObjectStoreTransfer) -> dict[str, Json]:

@@ -166,8 +166,7 @@ class StageExecutor:
 
             check_access(await run_in_thread(LocalAccess.from_settings, self._settings))
         dispatch, stores = assignment.dispatch, self._stores or SiteFiles(assignment.site)
-        run_site = dispatch.run_site.name if dispatch.run_site else ""
-        files = stores.open(dispatch.project, partial(_report_wait, assignment), run_site=run_site)
+        files = stores.open(dispatch.project, partial(_report_wait, assignment), run_site=dispatch.run_site)
         run = TaskDirectoryTransfer(assignment, files)
         try:
             if FILES_FIELD in dispatch.body:

@@ -114,9 +114,7 @@ class JobFiles:
 
     def open(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> RunFiles:
         """Return the files of an attempt's run."""
-        return self.stores.open(
-            dispatch.project, report_wait, run_site=dispatch.run_site.name if dispatch.run_site else ""
-        )
+        return self.stores.open(dispatch.project, report_wait, run_site=dispatch.run_site)
 
     def get_project_dir(self, spec: JobSpec) -> Path | None:
         """Return the workflow's directory if a job works there, or None if it has a private directory. This blocks."""

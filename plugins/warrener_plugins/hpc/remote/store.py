@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -20,7 +21,7 @@ from pydantic import Field, StrictBytes, TypeAdapter
 
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok
-from warrener.core.errors import UnavailableError, WarrenerError
+from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.ids import AttemptRef
 from warrener.files.base import AbsoluteInputs, ProgressReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
@@ -30,6 +31,7 @@ from warrener.fs.project_roots import expand_roots
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import RunSite
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.provider import OtherSites
 from warrener_plugins.hpc.remote import store_server
@@ -81,13 +83,10 @@ class StoreConnection:
 
 
 class SshContentStore:
-    """Implements `ContentStore` for a directory behind SSH.
+    """Implements `ContentStore` for a directory behind SSH."""
 
-    With `origin`, the directory is that of another site, and the contents are on the job host with that store name.
-    """
-
-    def __init__(self, connection: StoreConnection, project: str, name: str, origin: str = "") -> None:
-        self._connection, self._project, self.name, self._origin = connection, project, name, origin
+    def __init__(self, connection: StoreConnection, project: str, name: str) -> None:
+        self._connection, self._project, self.name = connection, project, name
 
     async def find_missing(self, keys: Collection[str]) -> set[str]:
         return {*keys}.intersection(await self._call(_NAMES, "find_missing", keys=[*keys]))
@@ -136,8 +135,6 @@ class SshContentStore:
 
     async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
         pending, missing = [*dict.fromkeys(keys)], set[str]()
-        if self._origin:
-            await self._call(_ANYTHING, "fetch_from_host", store=self._origin, keys=pending)
         while pending:
             items = await self.get_batch(pending[:_MAX_BATCH_KEYS], into)
             del pending[: len(items)]
@@ -176,15 +173,15 @@ class SshContentStore:
         async with lock:
             if has_waited and not await run_in_thread(into.find_missing, [key]):
                 return True
-            partial = await run_in_thread(PartialContent, into, key)
+            part = await run_in_thread(PartialContent, into, key)
             for _ in range(_MAX_TRANSFER_ROUNDS):
-                previous, at = -1, await run_in_thread(partial.get_size, size_bytes)
+                previous, at = -1, await run_in_thread(part.get_size, size_bytes)
                 while previous < at < size_bytes:
                     async with self._connection.chunk_semaphore:
                         data = await self._call(_BYTES, "read_chunk", key=key, at=at)
-                        previous, at = at, await run_in_thread(partial.write, at, data)
+                        previous, at = at, await run_in_thread(part.write, at, data)
                     report_position(at)
-                if await run_in_thread(partial.finish, mode, mtime_ns):
+                if await run_in_thread(part.finish, mode, mtime_ns):
                     return True
         return False
 
@@ -303,9 +300,9 @@ class SshOtherSites(OtherSites):
         self._own_root = settings.site_dir
         self._sites = {name: _SiteClient(name, url, settings) for name, url in settings.site_urls.items()}
 
-    def open_store(self, project: str, site: str, origin: str = "") -> SshContentStore | None:
-        client = self._sites.get(site)
-        return None if client is None else SshContentStore(client.connection, project, f"site:{site}", origin)
+    def open_store(self, project: str, site: RunSite, origin: str = "") -> SshContentStore | None:
+        client = self._sites.get(site.name)
+        return None if client is None else _SiteStore(client.connection, project, site, origin)
 
     async def check(self) -> Sequence[DoctorFinding]:
         return await asyncio.gather(*map(self._check_site, self._sites))
@@ -317,7 +314,7 @@ class SshOtherSites(OtherSites):
         except (WarrenerError, OSError) as error:
             return fault(subject, str(error) or "no response", remedy)
         with suppress(OSError):
-            if read_regular_file(self._own_root / SITE_ID_FILE, 100) == found.encode():
+            if read_regular_file(self._own_root / SITE_ID_FILE, 100).strip() == found.encode():
                 return fault(subject, "the URL points to this worker's own site directory", remedy)
         return ok(subject, f"the URL points to a site directory; that site's workers must have WARRENER_SITE={name}")
 
@@ -326,12 +323,36 @@ class SshOtherSites(OtherSites):
             await client.pool.close()
 
 
+class _SiteStore(SshContentStore):
+    """The store of a run's site, which can also get contents from the job host whose store has the name `origin`."""
+
+    def __init__(self, connection: StoreConnection, project: str, site: RunSite, origin: str) -> None:
+        super().__init__(connection, project, f"site:{site.name}")
+        self._site, self._origin, self._is_checked = site, origin, False
+
+    async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
+        if self._origin:
+            await self._call(_ANYTHING, "fetch_from_host", store=self._origin, keys=[*keys])
+        return await super().get(keys, into, on_progress)
+
+    async def _call(self, result: TypeAdapter[T], method: str, **params: Any) -> T:
+        call = partial(self._connection.call, timeout_s=self._site.unreachable_timeout_s)
+        if not self._is_checked and not str(await call(_ANYTHING, "get_site_dir_id")).endswith(self._site.site_dir_id):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"WARRENER_OTHER_SITES points to a different directory at site {self._site.name} than the one that "
+                "the run uses",
+            )
+        self._is_checked = True
+        return await call(result, method, project=self._project, **params)
+
+
 class _SiteClient:
     """The channel to the helper at another site, which is opened on first use and after a disconnect."""
 
     def __init__(self, name: str, url: str, settings: Settings) -> None:
         self.pool = SshConnectionPool.from_settings(settings, user=urlsplit(url).username or "")
-        self.connection = StoreConnection(lambda method, **params: call_with_retry(self.call_once, method, params))
+        self.connection = StoreConnection(self._call)
         self._name = name
         self._connect = build_url_connector(
             self.pool,
@@ -345,6 +366,23 @@ class _SiteClient:
         self._channel: RemoteHelperRpcChannel | None = None
         self._connect_lock = asyncio.Lock()
         self._last_error, self._retry_at_s = "", 0.0
+
+    async def _call(self, method: str, *, timeout_s: float | None, **params: Any) -> Any:
+        """Wait for the site. Raise `TaskFailedError` once it has been unreachable for `timeout_s`."""
+        failed_s: float | None = None
+
+        async def call(method: str, **params: Any) -> Any:
+            nonlocal failed_s
+            try:
+                return await self.call_once(method, **params)
+            except UnavailableError as error:
+                failed_s = failed_s or time.monotonic()
+                if timeout_s is not None and time.monotonic() - failed_s >= timeout_s:
+                    message = f"gave up waiting for the run's files after {timeout_s:g} s: {error}"
+                    raise TaskFailedError(FailureCause.LOST, message) from error
+                raise
+
+        return await call_with_retry(call, method, params)
 
     async def call_once(self, method: str, **params: Any) -> Any:
         try:

@@ -184,7 +184,9 @@ class _SiteRpcHandler(StoreRpcHandler):
     """Serves the directory of a site that has workers of its own."""
 
     async def get_site_dir_id(self) -> str:
-        return (await self._run(read_regular_file, self._site.root / SITE_ID_FILE, 100)).decode(errors="replace")
+        return (
+            (await self._run(read_regular_file, self._site.root / SITE_ID_FILE, 100)).decode(errors="replace").strip()
+        )
 
     async def fetch_from_host(self, project: str, store: str, keys: list[str]) -> None:
         """Copy contents from the store of one of this site's job hosts into the site's own store."""
