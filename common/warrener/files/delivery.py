@@ -1,118 +1,338 @@
 """Copies files into a directory of the user without losing anything that the user has written there.
 
-A record says what each path contained when Warrener last wrote it. A file that still has that content can be replaced
-or removed. Any other file is first moved to a backup directory, and the caller tells the user about it.
+A file that still has the content in the `DeliveryRecord` can be replaced or removed. Any other file that is in the way
+is first moved to a backup directory, and the caller tells the user about it. All new files are copied before the first
+one is renamed to its place, so a full disk leaves the earlier ones as they were. Repeating a delivery completes it.
+
+    <project>/.warrener/delivered/<hash of the destination>.json    the record, with a `.lock` beside it
+    <project>/.warrener/backups/<time>/                             the files that were in the way
 """
 
 from __future__ import annotations
 
-import fcntl
-import json
+import errno
+import hashlib
 import os
 import secrets
 import shutil
 import stat
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
+from warrener.core import system
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.base import MissingContentError
-from warrener.files.directory_store import DirectoryStore
-from warrener.files.manifest import Entry
-from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
+from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
+from warrener.files.digests import lock
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore, copy_content
+from warrener.files.manifest import Entry, Manifest
+from warrener.fs.safe_io import close_on_fork, open_directory, open_regular_file, try_lock, write_atomically
+from warrener.fs.threads import raise_if_cancelled
+from warrener.transfers.local_access import LocalAccess
 
 STATE_DIR_NAME = ".warrener"
+_OWN_FILES = LocalAccess(trusts_workflows=True)
+_LOCK_POLL_INTERVAL_S = 0.05
+
+
+class ContentNeededError(MissingContentError):
+    """The store lacks the contents of `entries`. The delivery can be repeated once they have been fetched."""
+
+    def __init__(self, entries: Sequence[Entry]) -> None:
+        super().__init__(entries[0].path, {entry.task for entry in entries})
+        self.entries = entries
 
 
 class Delivery:
     """The changes of one task to one directory. All methods block on disk I/O, and may raise `OSError`.
 
     Attributes:
-        written: The identities of what Warrener may have left at each path, which `open_delivery` saves.
+        changed: The paths of the files and links that have been written.
+        removed: The paths of the earlier results that have been removed.
         backups: The new path of each file of the user that was in the way.
+        superseded: For each path that was left alone, the newer run whose results are there.
     """
 
-    def __init__(self, directory: Path, state_dir: Path, store: DirectoryStore) -> None:
-        self._directory, self._state_dir, self._store = directory, state_dir, store
-        self._backup_dir = state_dir / "backups" / f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
-        self.written: dict[str, list[str]] = {}
+    def __init__(self, directory: Path, state_dir: Path, name: str, store: DirectoryStore, access: LocalAccess) -> None:
+        self._directory, self._state_dir, self._store, self._access = directory, state_dir, store, access
+        self._record_name, self._temporary_name = f"{name}.json", f".warrener-{name}"
+        self._backup_name = f"backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
+        self._record, self._saved = DeliveryRecord(), b""
+        self._real_dirs: dict[str, Path | None] = {"": directory}
+        self.changed: list[str] = []
+        self.removed: list[str] = []
         self.backups: dict[str, Path] = {}
+        self.superseded: dict[str, str] = {}
 
-    def load(self) -> None:
-        with suppress(FileNotFoundError, ValueError):
-            self.written = dict(json.loads((self._state_dir / "written").read_bytes()))
+    def place(self, entries: Iterable[Entry], run: Publication | None = None) -> None:
+        """Give each path its entry's content and mode. One that already has them is left alone, and needs no content.
 
-    def save(self) -> None:
-        with open_directory(self._state_dir) as dir_fd:
-            write_atomically(dir_fd, "written", json.dumps(self.written).encode())
-
-    def place(self, entries: Iterable[Entry]) -> None:
-        """Give each path its entry's content. One that already has it is left alone.
+        Args:
+            entries: The files, directories and links.
+            run: The run that publishes them, if they also replace its earlier results.
 
         Raises:
-            MissingContentError: If the store lacks a content. No file has been replaced then.
+            ContentNeededError: If the store lacks a content. No file has been replaced then.
+            TaskFailedError: If a path is not allowed.
         """
-        copies: dict[Path, Entry] = {}
+        with (
+            _open_path(self._state_dir / "delivered") as dir_fd,
+            suppress(FileNotFoundError),
+            open_regular_file(self._record_name, dir_fd=dir_fd) as file,
+        ):
+            self._saved = file.read()
+        self._record, self._real_dirs = DeliveryRecord(self._saved), {"": self._directory}
+        entries = Manifest(entries).validate().entries.values()
+        plan = self._record.plan(entries, run, lambda name: self._inspect(name, is_hashed=False) is not None)
+        self.superseded, changes = plan.superseded, list[Entry]()
+        for entry in plan.entries:
+            self._check_allowed(entry)
+            found = self._inspect(entry.path, is_followed=entry.kind == "directory")
+            if found is None or found.identity != entry.identity:
+                changes.append(entry)
+            self._record.begin(entry, found, run)
+        files = [entry for entry in changes if entry.kind == "file"]
+        if missing := self._store.find_missing({entry.key for entry in files if not entry.source}):
+            raise ContentNeededError([entry for entry in files if entry.key in missing])
+        if changes or plan.stale:
+            self._change(changes, plan)
+        self._set_directory_modes(plan.entries)
+        self._record.finish(plan)
+        self._save()
+
+    def _check_allowed(self, entry: Entry) -> None:
+        parent, _, name = entry.path.rpartition("/")
+        path = f"{self._find_directory(parent) or self._directory / parent}/{name}/"
+        for own in (self._state_dir, *self._access.forbidden):
+            if path.startswith(f"{own}/") or (entry.kind != "directory" and str(own).startswith(path)):
+                message = f"cannot write {entry.path}: {own} is one of Warrener's own directories; use another path"
+                raise TaskFailedError(FailureCause.REJECTED, message)
+
+    def _change(self, changes: Sequence[Entry], plan: DeliveryPlan) -> None:
+        with _open_path(self._directory, create=True) as root, self._open_temporary_dir(root) as temporary:
+            for number, entry in enumerate(changes):
+                self._create(entry, str(number), temporary)
+            self._save()
+            system.sync_filesystem(temporary)
+            for name in plan.stale:
+                self._remove(name)
+            for number, entry in enumerate(changes):
+                self._install(entry, str(number), temporary)
+            system.sync_filesystem(temporary)
+
+    @contextmanager
+    def _open_temporary_dir(self, parent: int) -> Iterator[int]:
+        """Yield an empty directory. Its name is always the same, so that nothing is left of a killed process."""
+        shutil.rmtree(self._temporary_name, ignore_errors=True, dir_fd=parent)
+        os.mkdir(self._temporary_name, 0o700, dir_fd=parent)
         try:
-            for entry in entries:
-                path = self._directory / entry.path
-                (path if entry.kind == "directory" else path.parent).mkdir(parents=True, exist_ok=True)
-                if entry.kind != "directory" and self._get_identity(entry.path) != entry.identity:
-                    copies[copy := path.with_name(f".warrener-{secrets.token_hex(8)}")] = entry
-                    self._create(entry, copy)
-                    self.written[entry.path] = [*self.written.get(entry.path, ())[-1:], entry.identity]
-            if copies:
-                self.save()
-            for copy, entry in copies.items():
-                self._set_aside(entry.path)
-                copy.replace(self._directory / entry.path)
+            with open_directory(self._temporary_name, parent_fd=parent) as descriptor:
+                yield descriptor
         finally:
-            for copy in copies:
-                copy.unlink(missing_ok=True)
+            shutil.rmtree(self._temporary_name, ignore_errors=True, dir_fd=parent)
 
-    def _create(self, entry: Entry, path: Path) -> None:
+    def _create(self, entry: Entry, name: str, dir_fd: int) -> None:
+        raise_if_cancelled()
         if entry.kind == "link":
-            path.symlink_to(entry.target)
+            os.symlink(entry.target, name, dir_fd=dir_fd)
+        elif entry.kind == "file":
+            descriptor = os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=dir_fd)
+            try:
+                with open_regular_file(entry.source or self._store.get_path(entry.key)) as source:
+                    copy_content(source.fileno(), descriptor, entry, self._store.digests)
+            except (FileNotFoundError, DigestMismatchError):
+                if entry.source:
+                    raise
+                self._store.delete([entry.key])
+                raise ContentNeededError([entry]) from None
+            finally:
+                os.close(descriptor)
+
+    def _install(self, entry: Entry, temporary_name: str, temporary_fd: int) -> None:
+        if entry.kind == "directory":
+            self._make_directory(entry.path)
             return
-        try:
-            self._store.check_out(entry, path, may_link=False)
-        except FileNotFoundError:
-            raise MissingContentError(entry.path, [entry.task]) from None
+        parent, _, name = entry.path.rpartition("/")
+        with _open_path(self._make_directory(parent)) as dir_fd, ExitStack() as stack:
+            if os.fstat(dir_fd).st_dev != os.fstat(temporary_fd).st_dev:  # A link or a mount leads elsewhere.
+                temporary_fd = stack.enter_context(self._open_temporary_dir(dir_fd))
+                self._create(entry, temporary_name, temporary_fd)
+                system.sync_filesystem(temporary_fd)
+            found, new = self._inspect(entry.path), os.lstat(temporary_name, dir_fd=temporary_fd)
+            if found is not None and (found.kind == "directory" or not self._record.has_written(found)):
+                self._clear(found, dir_fd)
+            os.rename(temporary_name, name, src_dir_fd=temporary_fd, dst_dir_fd=dir_fd)
+            stats = os.lstat(name, dir_fd=dir_fd)
+            if entry.kind == "file" and os.path.samestat(stats, new) and stats.st_mtime_ns == new.st_mtime_ns:
+                self._store.digests.remember(stats, entry.digest)
+        self.changed.append(entry.path)
 
-    def _set_aside(self, name: str) -> None:
-        identity = self._get_identity(name)
-        if identity is not None and identity not in self.written.get(name, ()):
-            self.backups[name] = backup = self._backup_dir / name
-            backup.parent.mkdir(parents=True, exist_ok=True)
-            shutil.move(self._directory / name, backup)
+    def _remove(self, name: str) -> None:
+        """Remove an earlier result, and the directories that this leaves empty."""
+        if (found := self._inspect(name, is_followed=True)) is None:
+            return
+        if found.kind != "directory":
+            self._check_allowed(found)
+            with _open_path(self._make_directory(name.rpartition("/")[0])) as dir_fd:
+                self._clear(found, dir_fd, is_replaceable=self._record.has_written(found))
+            self.removed.append(name)
+            name = name.rpartition("/")[0]
+            if self._record.is_published(name):
+                return
+        with suppress(OSError):
+            while name:
+                parent, _, base = name.rpartition("/")
+                with _open_path(self._make_directory(parent)) as dir_fd:
+                    os.rmdir(base, dir_fd=dir_fd)
+                self._real_dirs[name] = None
+                name = "" if self._record.is_published(parent) else parent
 
-    def _get_identity(self, name: str) -> str | None:
-        """Return the `Entry.identity` of what is at a path now, or None if nothing is."""
-        path = self._directory / name
-        try:
-            mode = path.lstat().st_mode
-        except FileNotFoundError:
+    def _clear(self, found: Entry, dir_fd: int, *, is_replaceable: bool = False) -> None:
+        """Free a path. What is there is moved to the backups, unless it is an empty directory or `is_replaceable`."""
+        parent, _, name = found.path.rpartition("/")
+        self._real_dirs[found.path] = None
+        if is_replaceable:
+            os.unlink(name, dir_fd=dir_fd)
+            return
+        with suppress(OSError):
+            os.rmdir(name, dir_fd=dir_fd)
+            return
+        nearby = self._make_directory(parent) / STATE_DIR_NAME / self._backup_name / name
+        for backup in (self._state_dir / self._backup_name / found.path, nearby):
+            try:
+                with _open_path(backup.parent, create=True) as backup_fd:
+                    os.rename(name, backup.name, src_dir_fd=dir_fd, dst_dir_fd=backup_fd)
+            except OSError as error:
+                if error.errno != errno.EXDEV or backup == nearby:
+                    raise
+            else:
+                self.backups[found.path] = backup
+                return
+
+    def _make_directory(self, name: str) -> Path:
+        """Create a directory and its parents unless they exist, and return its real path."""
+        if (path := self._find_directory(name)) is None:
+            parent, _, base = name.rpartition("/")
+            path = self._make_directory(parent) / base
+            with _open_path(path.parent) as dir_fd:
+                if (found := self._inspect(name)) is not None and found.kind != "directory":
+                    is_own = self._record.has_written(found) and not self._record.is_published(name)
+                    self._clear(found, dir_fd, is_replaceable=is_own or self._record.is_being_replaced(found))
+                with suppress(FileExistsError):
+                    os.mkdir(base, dir_fd=dir_fd)
+            self._real_dirs[name] = path
+        return path
+
+    def _set_directory_modes(self, entries: Iterable[Entry]) -> None:
+        """Give the directories that Warrener has created their modes. Their owner can always replace their files."""
+        for entry in entries:
+            if entry.kind == "directory" and self._record.has_written(entry):
+                path = self._make_directory(entry.path)
+                with _open_path(path) as dir_fd:
+                    if (mode := stat.S_IMODE(os.fstat(dir_fd).st_mode)) & 0o777 != entry.mode | 0o700:
+                        with suppress(PermissionError):  # Another user of a shared directory has created it.
+                            os.fchmod(dir_fd, mode & ~0o777 | entry.mode | 0o700)
+
+    def _find_directory(self, name: str) -> Path | None:
+        """Return the real path of a directory, if it exists. Only the user's own symbolic links are followed."""
+        if name not in self._real_dirs:
+            found, path = self._inspect(name, is_hashed=False), None
+            if found is not None and (found.kind == "directory" or found.target) and found.source:
+                path = Path(found.source)
+                if found.target:
+                    is_followed = not self._record.has_written(found) and path.is_dir()
+                    path = self._access.resolve(path, writing=True) if is_followed else None
+            self._real_dirs[name] = path
+        return self._real_dirs[name]
+
+    def _inspect(self, name: str, *, is_hashed: bool = True, is_followed: bool = False) -> Entry | None:
+        """Return what is at a path now, if anything. With `is_followed`, a link may stand for a directory."""
+        raise_if_cancelled()
+        if is_followed and name and self._find_directory(name) is not None:
+            return Entry(name, "directory")
+        parent, _, base = name.rpartition("/")
+        if (directory := self._find_directory(parent)) is None:
             return None
-        if stat.S_ISLNK(mode):
-            return Entry(name, "link", target=str(path.readlink())).identity
-        if not stat.S_ISREG(mode):
-            return "other"
-        with open_regular_file(path) as file:
-            return Entry(name, "file", mode & 0o777, digest=self._store.digests.get_digest(file.fileno())).identity
+        with suppress(FileNotFoundError), _open_path(directory) as dir_fd:
+            mode = os.lstat(base, dir_fd=dir_fd).st_mode
+            found = Entry(
+                name, "directory" if stat.S_ISDIR(mode) else "file", mode & 0o777, source=f"{directory}/{base}"
+            )
+            if stat.S_ISLNK(mode):
+                return found._replace(kind="link", target=os.readlink(base, dir_fd=dir_fd))
+            if stat.S_ISREG(mode) and is_hashed:
+                with suppress(PermissionError), open_regular_file(base, dir_fd=dir_fd) as file:
+                    return found._replace(digest=self._store.digests.get_digest(file.fileno()))
+            return found
+        return None
+
+    def _save(self) -> None:
+        if (data := self._record.to_bytes()) != self._saved:
+            with _open_path(self._state_dir / "delivered") as dir_fd:
+                write_atomically(dir_fd, self._record_name, data, mode=0o666, sync=True)
+            self._saved = data
 
 
 @contextmanager
-def open_delivery(directory: Path, store: DirectoryStore) -> Iterator[Delivery]:
-    """Yield the delivery to a directory, while no other process delivers to it."""
-    state_dir = directory / STATE_DIR_NAME / "delivered"
-    state_dir.mkdir(parents=True, exist_ok=True)
-    descriptor = os.open(state_dir / "lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666)
-    try:
+def open_delivery(
+    directory: Path, store: DirectoryStore, project_dir: Path | None = None, access: LocalAccess = _OWN_FILES
+) -> Iterator[Delivery]:
+    """Yield the delivery to a directory, while no other process delivers to it.
+
+    Args:
+        directory: The destination, which need not exist.
+        store: Has the contents.
+        project_dir: The directory whose `.warrener` has the record and the backups. The default is the destination.
+        access: Where symbolic links may lead. The default allows everything.
+
+    Raises:
+        TaskFailedError: If a directory is not allowed.
+    """
+    directory = access.resolve(directory, writing=True)
+    project_dir = directory if project_dir is None else access.resolve(project_dir, writing=True)
+    state_dir = project_dir / STATE_DIR_NAME
+    state_dir = state_dir.resolve() if access.trusts_workflows else state_dir
+    place = directory.relative_to(project_dir) if directory.is_relative_to(project_dir) else directory
+    name = hashlib.sha256(os.fsencode(place)).hexdigest()[:16]
+    with _open_path(state_dir / "delivered", create=True) as dir_fd:
+        flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+        descriptor = os.open(f"{name}.lock", flags, 0o666, dir_fd=dir_fd)
+    with close_on_fork(descriptor), lock(directory):
         with suppress(OSError):  # Some cluster file systems have no locks.
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-        delivery = Delivery(directory, state_dir, store)
-        delivery.load()
-        yield delivery
+            while not try_lock(descriptor):
+                raise_if_cancelled()
+                time.sleep(_LOCK_POLL_INTERVAL_S)
+        yield Delivery(directory, state_dir, name, store, access)
+
+
+@contextmanager
+def _open_path(directory: Path, *, create: bool = False) -> Iterator[int]:
+    """Yield a descriptor of a directory. No link is followed, in case one was created after the path was checked."""
+    flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+    descriptor = None
+    try:
+        for depth, name in enumerate(parts := directory.parts, start=1):
+            mode = flags if depth == len(parts) else flags | system.O_SEARCH
+            try:
+                child = os.open(name, mode, dir_fd=descriptor)
+            except FileNotFoundError:
+                if not create:
+                    raise
+                with suppress(FileExistsError):
+                    os.mkdir(name, dir_fd=descriptor)
+                child = os.open(name, mode, dir_fd=descriptor)
+            if descriptor is not None:
+                os.close(descriptor)
+            descriptor = child
+    except OSError as error:
+        if descriptor is not None:
+            os.close(descriptor)
+        raise OSError(error.errno, error.strerror, str(directory)) from None
+    assert descriptor is not None
+    try:
+        yield descriptor
     finally:
         os.close(descriptor)

@@ -8,7 +8,7 @@ import json
 import posixpath
 import re
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import groupby, starmap, takewhile
 from typing import Literal, NamedTuple
@@ -20,6 +20,7 @@ NO_TASK = -1
 _MAX_MERGED_ENTRIES = 100
 _MAX_MODE = 0o777
 _MAX_PATH_LENGTH = 4_096
+_MAX_LINK_DEPTH = 8
 
 
 class Entry(NamedTuple):
@@ -216,6 +217,23 @@ class FileView:
             found.update((entry.path, entry) for entry in new)
             pending += (entry.resolved_target for entry in new if entry.kind == "link")
         return Manifest(found.values())
+
+    def resolve_links(self, pattern: str, kept: Container[str] = (), _outer: Sequence[str] = ()) -> Iterator[Entry]:
+        """Yield what a pattern selects, with each symbolic link replaced by its target unless that is in `kept`.
+
+        A link that dangles, or that is part of a cycle, is left out.
+        """
+        entries = self.select(pattern)
+        for parent in iter_parents(pattern) if not entries and "*" not in pattern else ():
+            if (link := next(iter(self.select(parent)), None)) and link.kind == "link" and link.path == parent:
+                target = link.resolved_target + pattern.removeprefix(parent)
+                entries = [link._replace(path=pattern, target=posixpath.relpath(target, posixpath.dirname(pattern)))]
+        for entry in entries:
+            if entry.kind != "link" or entry.resolved_target in kept:
+                yield entry
+            elif entry.path not in _outer and len(_outer) < _MAX_LINK_DEPTH:
+                found = self.resolve_links(target := entry.resolved_target, (), (*_outer, entry.path))
+                yield from (inner._replace(path=entry.path + inner.path.removeprefix(target)) for inner in found)
 
     def is_replaced(self, path: str) -> bool:
         """Return whether a task has written or removed a path, or replaced a directory that contains it."""

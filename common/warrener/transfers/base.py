@@ -279,8 +279,13 @@ class ObjectStoreTransfer(DirectoryCapableTransfer):
     """A transfer plug-in for buckets, whose URLs have the form `SCHEME://BUCKET/KEY` and are not percent-encoded.
 
     Objects cannot be renamed, so there is no staging directory: each file of a directory is stored atomically under its
-    final name. Open and listed files must have a size, a modification time and a version.
+    final name. Open and listed files must have a size, a modification time and a version. `compute_checksums` must
+    return an empty string for an object that exists but has no known digest, so that `publish` can keep a backup of it.
     """
+
+    @abstractmethod
+    async def delete(self, urls: Sequence[str]) -> None:
+        """Delete objects, if they exist."""
 
     @abstractmethod
     async def match(self, pattern: str) -> Sequence[str]:

@@ -99,6 +99,11 @@ class S3Transfer(ObjectStoreTransfer):
             raise S3Error(f"cannot stage {source.name} to {location}: {error.strerror or error}") from error
         return TransferredFile(location, *stored)
 
+    async def delete(self, urls: Sequence[str]) -> None:
+        for url in urls:
+            self._check_access(url, writing=True)
+        await self._client.delete(urls)
+
     async def stat(self, location: str) -> SensorFileStatus | None:
         try:
             files = await self.list_files(location)
@@ -130,7 +135,7 @@ class S3Transfer(ObjectStoreTransfer):
                 found = await self._client.stat(directory + path) if may_read else None
             except (S3AccessError, S3MissingBucketError):  # Writing may be permitted, or else reports the problem.
                 found, may_read = None, False
-            return found.sha256 if found else None
+            return (found.sha256 or "") if found else None
 
         return await map_concurrently(get_checksum, paths, _CONCURRENT_REQUESTS)
 

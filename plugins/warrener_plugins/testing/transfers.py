@@ -245,7 +245,7 @@ class TransferTestSuite:
         assert [file.path for file in matching.files] == ["a.bin"]
         missing, checksum = await directories.compute_checksums(manifest.directory, ["missing", "a.bin"])
         assert missing is None
-        assert checksum in (None, DIGEST)
+        assert checksum in (None, "", DIGEST)
 
     async def test_commit_renames_or_merges_staged_files(
         self, directories: DirectoryCapableTransfer, server: TransferTestLocation

@@ -94,7 +94,7 @@ async def _load_manifest(reader: DirectoryCapableTransfer, source: str) -> Direc
     if not reader.is_remote:
         return manifest
     checksums = await reader.compute_checksums(manifest.directory, [file.path for file in manifest.files])
-    files = (replace(file, sha256=checksum) for file, checksum in zip(manifest.files, checksums, strict=True))
+    files = (replace(file, sha256=checksum or None) for file, checksum in zip(manifest.files, checksums, strict=True))
     return replace(manifest, files=tuple(files))
 
 
@@ -146,7 +146,7 @@ class _DirectoryCopy:
         """Return the files that already exist at the destination with identical content."""
         paths = [file.path for file in self.manifest.files]
         checksums = dict(zip(paths, await self.writer.compute_checksums(self.to, paths), strict=True))
-        existing = [file for file in self.manifest.files if checksums[file.path] is not None]
+        existing = [file for file in self.manifest.files if checksums[file.path]]
         files = await _add_checksums(existing, (self.reader, self.manifest.directory))
         return {path: file for path, file in files.items() if file.sha256 == checksums[path]}
 
@@ -207,5 +207,5 @@ async def _add_checksums(
     return {
         file.path: TransferredFile(file.path, file.size_bytes, checksum)
         for file in files
-        if (checksum := checksums[file.path]) is not None
+        if (checksum := checksums[file.path])
     }

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from pathlib import Path
+from itertools import islice
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
@@ -23,12 +24,11 @@ from weakref import WeakValueDictionary
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import normalize_path
+from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import has_scheme
-from warrener.files.delivery import open_delivery
-from warrener.files.manifest import FileView
+from warrener.files.manifest import FileView, is_selected
 from warrener.files.run_files import SiteFiles
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
@@ -50,13 +50,16 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.planning.map_items import ReadItemFileSpec
+from warrener.workflows.published_outputs import describe_publication
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.item_readers import list_glob_page, read_file_page
-from warrener_services.data_staging.task_files import TaskDirectoryTransfer, iter_without_links
+from warrener_services.data_staging.publishing import BucketPublisher, PublishResult, publish_to_directory
+from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 from warrener_services.data_staging.transfers.file import FileUrlTransfer
 
 _PROGRESS_INTERVAL_S: Final = 1.0
+_MAX_LOGGED_PATHS: Final = 1_000
 
 
 class StagingProgressTracker:
@@ -204,21 +207,18 @@ class StageExecutor:
     async def _publish(
         self, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer, assignment: AssignedAttempt
     ) -> Json:
-        access = await run_in_thread(LocalAccess.from_settings, self._settings)
         assert spec.publish is not None
-        to = spec.publish.to
-        base = Path("/") if to[0] == "/" else access.resolve_workflow_directory(spec.directory, spec.directory_inode)
-        destination = access.resolve(base / to, writing=True)
-        entries = [*upstream.select_with_targets(spec.publish.files)]
-        await run.files.fetch(entries)
-
-        def deliver() -> None:
-            with open_delivery(destination, run.files.local) as delivery:
-                delivery.place(entries)
-
-        await run_in_thread(deliver)
-        files = [{"path": entry.path, "size_bytes": entry.size_bytes} for entry in entries if entry.kind == "file"]
-        return _build_output(files, directory=str(destination))
+        to, publication = spec.publish.to, describe_publication(spec, assignment.dispatch.workflow, assignment.ref.run)
+        if is_url(to):
+            progress = StagingProgressTracker(assignment, 1)
+            publisher = BucketPublisher(to, self._transfers.get_object_store(to), run)
+            request = partial(publisher.publish, publication, upstream, progress.observe)
+            result = await retry_while_unavailable(request, partial(_report_wait, assignment))
+            progress.finish()
+        else:
+            access = await run_in_thread(LocalAccess.from_settings, self._settings)
+            result = await publish_to_directory(spec, publication, upstream, run.files, access)
+        return await run_in_thread(_report_published, result, publication.patterns, assignment)
 
     async def _plan_copy(
         self, item: StageItemSpec, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer
@@ -227,7 +227,7 @@ class StageExecutor:
         assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
         if has_scheme(item.source):
             return _StageItemTransfer(item, _get_transfer(self._transfers, item.source, spec), writer)
-        if not (entries := await run_in_thread(lambda: [*iter_without_links(upstream, normalize_path(item.source))])):
+        if not (entries := await run_in_thread(lambda: [*upstream.resolve_links(normalize_path(item.source))])):
             raise TaskFailedError(
                 FailureCause.STAGE,
                 f"cannot stage {item.source}: it is not among the outputs of this task's upstream tasks; add the task "
@@ -300,6 +300,35 @@ class StageExecutor:
                 await store(source)
                 await run_in_thread(run.add_outputs, [(name, item.sha256)])
         return TransferredFile(name, run.outputs[name].size_bytes, item.sha256)
+
+
+def _report_published(result: PublishResult, patterns: Sequence[str], assignment: AssignedAttempt) -> Json:
+    """Log what has been published, and return the task's output."""
+    files = [entry for entry in result.entries if entry.kind != "directory" and entry.path not in result.superseded]
+    leftovers = [] if result.superseded else sorted(result.others - {entry.path for entry in result.entries})
+    counts = f"{len(result.changed):,} new, {len(files) - len(result.changed):,} unchanged"
+    counts += f", {len(result.removed):,} removed" if result.removed else ""
+    lines = [
+        f"published to {result.destination}: {counts}",
+        *(
+            f"this run has produced no file for {pattern}"
+            for pattern in patterns
+            if not any(is_selected(entry.path, pattern) for entry in result.entries)
+        ),
+        *(f"moved {name} to {path}" for name, path in islice(result.backups.items(), _MAX_LOGGED_PATHS)),
+        *(f"removed: {name}" for name in result.removed[:_MAX_LOGGED_PATHS]),
+        *(f"not from this run: {name}" for name in leftovers[:_MAX_LOGGED_PATHS]),
+    ]
+    assignment.log("stdout", "".join(f"{_to_printable(line)}\n" for line in lines))
+    assignment.warning = _to_printable("; ".join(result.list_warnings()))
+    fields: dict[str, Json] = {"directory": result.destination}
+    if leftovers:
+        fields |= {"leftovers": [_to_printable(name)[:200] for name in leftovers[:5]], "leftover_count": len(leftovers)}
+    return _build_output([{"path": _to_printable(e.path), "size_bytes": e.size_bytes} for e in files], **fields)
+
+
+def _to_printable(text: str) -> str:
+    return os.fsencode(text).decode("utf-8", "replace")
 
 
 def _report_wait(assignment: AssignedAttempt, reason: str) -> None:

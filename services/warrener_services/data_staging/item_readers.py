@@ -19,7 +19,7 @@ from warrener.transfers.registry import TransferRegistry
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ItemFilePage, ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflows.planning.stored_items import read_stored_page
-from warrener_services.data_staging.task_files import TaskDirectoryTransfer, iter_without_links
+from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
 
 async def list_glob_page(
@@ -45,7 +45,7 @@ async def list_glob_page(
 async def read_file_page(spec: ReadItemFileSpec, upstream: FileView, run: TaskDirectoryTransfer) -> ItemFilePage:
     """Read the next items from an output of an upstream task. Raises `TaskFailedError` and `OSError`."""
     name = normalize_path(spec.read or "")
-    entry = next((entry for entry in iter_without_links(upstream, name) if entry.path == name), None)
+    entry = next((entry for entry in upstream.resolve_links(name) if entry.path == name), None)
     if entry is None or entry.kind != "file":
         raise TaskFailedError(
             FailureCause.ERROR,

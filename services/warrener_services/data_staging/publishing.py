@@ -1,196 +1,206 @@
 """Delivers the results of a run to the directory or bucket that the workflow's `publish` field names.
 
-Local files are first cloned or copied under temporary names, and are renamed only when every one is complete. A full
-disk or a cancellation therefore leaves the earlier results as they were. A published file shares nothing with the run
-directory, so editing it cannot alter a cached result.
+Both follow the rules of `warrener.files.delivery_record`. A bucket has neither renames nor locks: its objects are
+replaced one by one, and only the runs of one worker wait for each other.
 """
 
 from __future__ import annotations
 
-import hashlib
+import asyncio
 import os
-import stat
-from collections.abc import Generator, Iterator
-from contextlib import ExitStack, suppress
+import secrets
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
-from warrener.core.system import sync_filesystem
-from warrener.fs.job_files import copy_file, open_file
-from warrener.fs.remote_links import DOWNLOADS_DIR
-from warrener.fs.safe_io import open_directory, open_regular_file
-from warrener.fs.source_copies import MARKERS_DIR, is_source_copy
+from warrener.files.delivery import STATE_DIR_NAME, ContentNeededError, open_delivery
+from warrener.files.delivery_record import DeliveryRecord, Publication
+from warrener.files.manifest import Entry, FileView
+from warrener.files.run_files import RunFiles
+from warrener.files.workspace import format_names
 from warrener.fs.threads import run_in_thread
 from warrener.sdk.file_access import list_file_versions
-from warrener.transfers.base import ObjectStoreTransfer, TransferObserver
+from warrener.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflows.job_inputs import match_source_paths
-from warrener.workflows.spec.task_kinds import PublishSpec, StageTaskSpec
+from warrener.workflows.job_inputs import SourceReader, match_source_paths
+from warrener.workflows.published_outputs import select_published
+from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.directory_copy import MAX_CONCURRENT_FILES
-from warrener_services.data_staging.transfers.file import RunDirectoryTransfer, compute_sha256
+from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
-_COMPARE_CHUNK_BYTES = 4 * 1024 * 1024
-
-
-class PublishedFile(NamedTuple):
-    """A delivered file. `is_changed` is false if the destination already had the same content."""
-
-    name: str
-    size_bytes: int
-    is_changed: bool
+_RECORD_NAME = f"{STATE_DIR_NAME}/published.json"
+_bucket_locks = WeakValueDictionary[str, asyncio.Lock]()
 
 
-class BasePublisher:
-    """Selects the files that one attempt publishes.
+class PublishResult(NamedTuple):
+    """What an attempt has published. All paths are relative to `destination`.
 
     Attributes:
-        files: The files that have been prepared so far.
-        unmatched: The entries of `publish` that match no file, because the tasks that produce them were skipped.
+        destination: The absolute path or URL of the directory.
+        entries: The results of the run, including those that are `superseded`.
+        changed: The files that have been written.
+        removed: The earlier results that have been removed.
+        backups: The absolute path or URL to which each of the user's files was moved that was in the way.
+        superseded: For each result that was not published, the newer run whose results are there.
+        others: The visible files that `publish` matches at the destination, whoever has written them.
     """
 
-    def __init__(self, spec: PublishSpec, run_dir: Path) -> None:
-        self._entries = spec.files
-        self._run_dir = run_dir.parent.resolve() / run_dir.name  # A job could replace the run directory with a symlink.
-        self.files: list[PublishedFile] = []
-        self.unmatched: list[str] = []
+    destination: str
+    entries: Sequence[Entry]
+    changed: Sequence[str]
+    removed: Sequence[str]
+    backups: dict[str, str]
+    superseded: dict[str, str]
+    others: set[str]
 
-    def _list_files(self) -> dict[str, str]:
-        """Return the path of each file to publish, with the path in the run directory that has its content."""
-        self._run_dir.stat()  # Without a run directory, publishing nothing would look like a success.
-        files: dict[str, str] = {}
-        for entry in self._entries:
-            found = [file for name in match_source_paths(self._run_dir, entry) for file in self._walk(name, ())]
-            files.update(found)
-            self.unmatched += [] if found else [entry]
-        return dict(sorted(files.items()))
-
-    def _walk(self, name: str, ancestors: tuple[Path, ...]) -> Iterator[tuple[str, str]]:
-        if name in (MARKERS_DIR, DOWNLOADS_DIR) or is_source_copy(self._run_dir, name):
-            return
-        path = Path(os.path.realpath(self._run_dir / name))
-        if not path.is_relative_to(self._run_dir):
-            raise TaskFailedError(FailureCause.REJECTED, f"cannot publish {name}: it links to a file outside the run")
-        if not path.is_dir():
-            yield name, str(path.relative_to(self._run_dir))
-        elif path not in ancestors:
-            for child in path.iterdir():
-                yield from self._walk(f"{name}/{child.name}", (*ancestors, path))
+    def list_warnings(self) -> list[str]:
+        """Return what the summary of the run must say."""
+        warnings = []
+        if self.backups:
+            places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in self.backups.items()}
+            names = format_names([*self.backups])
+            warnings.append(f"moved {names}, which Warrener had not written that way, to {format_names([*places])}")
+        if self.superseded:
+            warnings.append(
+                f"did not publish {format_names([*self.superseded])}, because the newer run "
+                f"{next(iter(self.superseded.values()))} has published there; start a new run to replace its results"
+            )
+        return warnings
 
 
-class Publisher(BasePublisher):
-    """Publishes the files of one attempt to a local directory. All methods block on disk I/O."""
+async def publish_to_directory(
+    spec: StageTaskSpec, run: Publication, outputs: FileView, files: RunFiles, access: LocalAccess
+) -> PublishResult:
+    """Publish to a directory on this host. Raises `TaskFailedError`."""
+    assert spec.publish is not None
+    to = spec.publish.to
 
-    def __init__(self, spec: StageTaskSpec, run_dir: Path, access: LocalAccess, ref: AttemptRef) -> None:
-        assert spec.publish is not None
-        super().__init__(spec.publish, run_dir)
-        self._access, self._ref = access, ref
-        to = spec.publish.to
-        base = (
-            Path("/") if to.startswith("/") else access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+    def locate() -> tuple[Path, Path | None, list[Entry]]:
+        base = Path("/") if to[0] == "/" else access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+        project_dir, entries = None, select_published(outputs, run.patterns)
+        with suppress(TaskFailedError):
+            directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+            entries = [_read_current(entry, directory, SourceReader(access, files.local.digests)) for entry in entries]
+            state_dir = directory / STATE_DIR_NAME
+            is_writable = os.access(state_dir if state_dir.exists() else directory, os.W_OK)
+            project_dir = access.resolve(directory, writing=True) if is_writable else None
+        return Path(os.path.normpath(base / to)), project_dir, entries
+
+    def deliver() -> PublishResult:
+        with open_delivery(destination, files.local, project_dir, access) as delivery:
+            delivery.place(entries, run)
+        backups = {name: str(path) for name, path in delivery.backups.items()}
+        others = _list_matches(destination, run.patterns, access)
+        return PublishResult(
+            str(destination), entries, delivery.changed, delivery.removed, backups, delivery.superseded, others
         )
-        self.destination = Path(os.path.normpath(base / to))
-        self._renames: list[tuple[Path, Path]] = []
 
-    def prepare(self) -> Iterator[None]:
-        """Copy the files that differ from the published ones to temporary names, yielding after each chunk."""
-        for name, source in self._list_files().items():
-            directory = self._access.resolve((self.destination / name).parent, writing=True)
-            to = directory / Path(name).name
-            if to.is_dir() and not to.is_symlink():
-                raise TaskFailedError(FailureCause.REJECTED, f"cannot publish {name}: {to} is a directory; remove it")
-            with open_file(self._run_dir, source) as opened:
-                is_changed = not (yield from _compare(opened.fileno(), to))
-                if is_changed:
-                    directory.mkdir(parents=True, exist_ok=True)
-                    for attempt in range(1, self._ref.attempt + 1):  # A killed worker may have left its file behind.
-                        (directory / self._get_temp_name(name, attempt)).unlink(missing_ok=True)
-                    self._renames.append((temp := directory / self._get_temp_name(name, self._ref.attempt), to))
-                    yield from copy_file(opened.fileno(), directory, temp.name)
-                self.files.append(PublishedFile(name, os.fstat(opened.fileno()).st_size, is_changed))
-            yield
-
-    def commit(self) -> None:
-        """Give the prepared files their names."""
-        directories = {directory.stat().st_dev: directory for directory in {to.parent for _, to in self._renames}}
-        with ExitStack() as stack:
-            descriptors = [stack.enter_context(open_directory(directory)) for directory in directories.values()]
-            for descriptor in descriptors:
-                sync_filesystem(descriptor)
-            for temp, to in self._renames:
-                temp.rename(to)
-            for descriptor in descriptors:
-                sync_filesystem(descriptor)
-        self._renames.clear()
-
-    def list_leftovers(self) -> list[str]:
-        """Return the visible files at the destination that `publish` matches, but this run did not produce."""
-        found: set[str] = set()
-        for name in (name for entry in self._entries for name in match_source_paths(self.destination, entry)):
-            with suppress(TaskFailedError):
-                path = self._access.resolve(self.destination / name)
-                below = (f"{name}/{child}" for child in list_file_versions(str(path)) if "/." not in f"/{child}")
-                found.update(below if path.is_dir() else [name])
-        return sorted(found - {file.name for file in self.files})
-
-    def discard(self) -> None:
-        """Remove the temporary files, unless they have been committed."""
-        for temp, _ in self._renames:
-            with suppress(OSError):
-                temp.unlink()
-
-    def _get_temp_name(self, name: str, attempt: int) -> str:
-        return f".{hashlib.sha256(os.fsencode(f'{self._ref.run} {attempt} {name}')).hexdigest()[:16]}.part"
-
-
-class ObjectStorePublisher(BasePublisher):
-    """Publishes the files of one attempt to a bucket. Each object is replaced atomically, but not all at once."""
-
-    def __init__(self, spec: PublishSpec, run: RunDirectoryTransfer, store: ObjectStoreTransfer) -> None:
-        super().__init__(spec, run.directory.path)
-        self.destination = spec.to.rstrip("/")
-        self._run, self._store = run, store
-
-    async def upload(self, observer: TransferObserver) -> None:
-        """Upload the files that differ from the published ones. Raises `TaskFailedError` or `OSError`."""
-        sources = await run_in_thread(self._list_files)
-        checksums = await self._store.compute_checksums(f"{self.destination}/", [*sources])
-        published = dict(zip(sources, checksums, strict=True))
-
-        async def upload_file(name: str) -> PublishedFile:
-            async with self._run.open(sources[name]) as source:
-                sha256 = await run_in_thread(compute_sha256, self._run.resolve(sources[name]))
-                if is_changed := sha256 is None or sha256 != published[name]:
-                    await self._store.store(observer(replace(source, sha256=sha256)), f"{self.destination}/{name}")
-                return PublishedFile(name, source.size_bytes or 0, is_changed)
-
-        self.files = await map_concurrently(upload_file, [*sources], MAX_CONCURRENT_FILES)
-
-    async def list_leftovers(self) -> list[str]:
-        """Return the visible objects at the destination that `publish` matches, but this run did not produce."""
-        produced, found = {file.name for file in self.files}, set[str]()
-        for entry in (entry for entry in self._entries if entry not in produced):
-            with suppress(TaskFailedError):
-                files = await self._store.list_files(f"{self.destination}/{entry}")
-                found.update(file.path.removeprefix(f"{self.destination}/") for file in files)
-        return sorted(name for name in found - produced if "/." not in name)
-
-
-def _compare(source: int, path: Path) -> Generator[None, None, bool]:
-    """Return whether a path is a regular file with the content of an open one, and equally executable."""
     try:
-        existing = open_regular_file(path)
-    except OSError:
-        return False
-    with existing:
-        new, old = os.fstat(source), os.fstat(existing.fileno())
-        if new.st_size != old.st_size or (new.st_mode ^ old.st_mode) & stat.S_IXUSR or os.path.samestat(new, old):
-            return False
-        for offset in range(0, new.st_size, _COMPARE_CHUNK_BYTES):
-            if existing.read(_COMPARE_CHUNK_BYTES) != os.pread(source, _COMPARE_CHUNK_BYTES, offset):
-                return False
-            yield
-    return True
+        destination, project_dir, entries = await run_in_thread(locate)
+        fetched = set[str]()
+        while True:
+            try:
+                return await run_in_thread(deliver)
+            except ContentNeededError as error:
+                # A fetched content is needed again only if it was deleted or damaged at once.
+                if fetched.issuperset(keys := {entry.key for entry in error.entries}):
+                    raise
+                await files.fetch(error.entries)
+                fetched |= keys
+    except OSError as error:
+        message = f"cannot publish to {to}: {error}"
+        if isinstance(error, PermissionError):
+            message += f"; give the worker's Unix user (UID {os.geteuid()}) write access to it and to its parent"
+        raise TaskFailedError(FailureCause.STAGE, message) from error
+
+
+def _read_current(entry: Entry, directory: Path, reader: SourceReader) -> Entry:
+    """Return a file as it is now if its task wrote it in the workflow's directory, where others may have changed it."""
+    if not entry.is_in_project or entry.kind != "file" or not (directory / entry.path).is_file():
+        return entry
+    return reader.add_digest(next(reader.list_entries(entry.path, directory / entry.path)))
+
+
+def _list_matches(directory: Path, patterns: Sequence[str], access: LocalAccess) -> set[str]:
+    found: set[str] = set()
+    for name in (name for pattern in patterns for name in match_source_paths(directory, pattern)):
+        with suppress(TaskFailedError):
+            path = access.resolve(directory / name)
+            below = (f"{name}/{child}" for child in list_file_versions(str(path)) if "/." not in f"/{child}")
+            found.update(below if path.is_dir() and not (directory / name).is_symlink() else [name])
+    return found
+
+
+class BucketPublisher:
+    """Publishes to a URL. Its record and backups are in `.warrener/` there, because workers may share nothing else."""
+
+    def __init__(self, url: str, bucket: ObjectStoreTransfer, files: TaskDirectoryTransfer) -> None:
+        self._url, self._bucket, self._files = url.rstrip("/") + "/", bucket, files
+        self._backup_url = (
+            f"{self._url}{STATE_DIR_NAME}/backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}/"
+        )
+        self._backups: dict[str, str] = {}
+
+    async def publish(self, run: Publication, outputs: FileView, observer: TransferObserver) -> PublishResult:
+        """Upload the files that differ, and remove the stale ones. Raises `TaskFailedError` and `OSError`."""
+        selected = await run_in_thread(select_published, outputs, run.patterns, has_links=False)
+        entries = [entry for entry in selected if entry.kind == "file"]
+        async with _bucket_locks.setdefault(self._url, asyncio.Lock()):
+            record = DeliveryRecord(saved := await self._read_record())
+            plan = await run_in_thread(record.plan, selected, run, lambda _: True)
+            plan = plan._replace(entries=[entry for entry in plan.entries if entry.kind == "file"])
+            names = [*(entry.path for entry in plan.entries), *plan.stale]
+            digests = zip(names, await self._bucket.compute_checksums(self._url, names), strict=True)
+            found = {name: Entry(name, "file", digest=digest) for name, digest in digests if digest is not None}
+            changes = [e for e in plan.entries if e.path not in found or found[e.path].digest != e.digest]
+            reader, removed = await self._files.check_out(changes), [name for name in plan.stale if name in found]
+
+            async def upload(entry: Entry) -> None:
+                async with reader.open(entry.path) as source:
+                    await self._bucket.store(observer(replace(source, sha256=entry.digest)), self._url + entry.path)
+
+            replaced = (*(entry.path for entry in changes if entry.path in found), *removed)
+            foreign = [name for name in replaced if not record.has_written(found[name])]
+            await map_concurrently(self._back_up, foreign, MAX_CONCURRENT_FILES)
+            for entry in plan.entries:
+                record.begin(entry, found.get(entry.path), run)
+            saved = await self._save_record(record, saved) if changes else saved
+            await map_concurrently(upload, changes, MAX_CONCURRENT_FILES)
+            await self._bucket.delete([self._url + name for name in removed])
+            record.finish(plan)
+            await self._save_record(record, saved)
+        changed, others = [entry.path for entry in changes], await self._list_matches(run.patterns, entries)
+        return PublishResult(self._url[:-1], entries, changed, removed, self._backups, plan.superseded, others)
+
+    async def _read_record(self) -> bytes:
+        if await self._bucket.compute_checksums(self._url, [_RECORD_NAME]) == [None]:
+            return b""
+        async with self._bucket.open(self._url + _RECORD_NAME) as source:
+            return b"".join([chunk async for chunk in source.read(0)])
+
+    async def _save_record(self, record: DeliveryRecord, saved: bytes) -> bytes:
+        async def read(start: int) -> AsyncIterator[bytes]:
+            yield data[start:]
+
+        if (data := await run_in_thread(record.to_bytes)) != saved:
+            await self._bucket.store(TransferSourceFile(_RECORD_NAME, read, len(data)), self._url + _RECORD_NAME)
+        return data
+
+    async def _back_up(self, name: str) -> None:
+        async with self._bucket.open(self._url + name) as source:
+            await self._bucket.store(replace(source, sha256=None), self._backup_url + name)
+        self._backups[name] = self._backup_url + name
+
+    async def _list_matches(self, patterns: Sequence[str], entries: Sequence[Entry]) -> set[str]:
+        found = set[str]()
+        for pattern in {*patterns} - {entry.path for entry in entries}:
+            with suppress(TaskFailedError):
+                files = await self._bucket.list_files(self._url + pattern)
+                found.update(file.path.removeprefix(self._url) for file in files)
+        return {name for name in found if "/." not in f"/{name}"}

@@ -9,14 +9,13 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.base import MissingContentError
-from warrener.files.manifest import Entry, FileView, iter_parents, overlay
+from warrener.files.manifest import Entry, overlay
 from warrener.files.run_files import RunFiles
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
 from warrener.messages.files import TaskFiles
@@ -24,8 +23,6 @@ from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import ConfinedPath, open_source
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.transfers.file import LocalTransfer
-
-_MAX_LINK_DEPTH = 40
 
 
 class TaskDirectoryTransfer(LocalTransfer):
@@ -122,24 +119,3 @@ def _get_umask() -> int:
     with suppress(OSError, IndexError):
         return int(Path("/proc/self/status").read_text().split("Umask:")[1].split()[0], 8)
     return 0o022
-
-
-def iter_without_links(view: FileView, pattern: str, depth: int = 0) -> Iterator[Entry]:
-    """Yield the files and directories that a pattern selects, with each symbolic link replaced by its target."""
-    if depth > _MAX_LINK_DEPTH:
-        raise TaskFailedError(FailureCause.REJECTED, f"the symbolic link to {pattern} is part of a cycle; remove it")
-    entries = view.select(pattern)
-    if not entries and "*" not in pattern:
-        parents = (entry for parent in iter_parents(pattern) for entry in view.select(parent)[:1])
-        entries = [
-            Entry(pattern, "link", target=os.path.relpath(path, os.path.dirname(pattern)))  # noqa: PTH120
-            for link in parents
-            if link.kind == "link" and pattern.startswith(f"{link.path}/")
-            for path in [link.resolved_target + pattern.removeprefix(link.path)]
-        ]
-    for entry in entries:
-        if entry.kind != "link":
-            yield entry
-        elif (target := entry.resolved_target) not in iter_parents(entry.path):
-            found = iter_without_links(view, target, depth + 1)
-            yield from (inner._replace(path=entry.path + inner.path.removeprefix(target)) for inner in found)

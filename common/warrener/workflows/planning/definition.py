@@ -846,7 +846,7 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally)
         directory = {} if files.is_glob_produced else dict(graph.directory_fields)
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
-        listing = {"pattern": stored.pop("over"), "in_run": in_run, "ignored": files.glob_ignored}
+        listing = {"pattern": stored.pop("over"), "in_run": in_run}
         stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()
     condition = NO_REFERENCES if task.when is None else compile_expression(task.when).references
     is_when_per_item = (

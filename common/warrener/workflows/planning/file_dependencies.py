@@ -54,7 +54,7 @@ from warrener.workflows.planning.path_patterns import (
     to_stars,
 )
 from warrener.workflows.spec.directory import iter_mentioned_paths, to_wildcards
-from warrener.workflows.spec.globs import match_glob, to_star_pattern
+from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
@@ -86,8 +86,6 @@ class TaskFileDependencies:
     """See `JobSpec.produced`."""
     temporary_writers: dict[int, bool] = field(default_factory=dict)
     """The writers whose temporary outputs the task may read, each with whether it reads only those of the same item."""
-    glob_ignored: tuple[str, ...] = ()
-    """See `GlobListingSpec.ignored`."""
     is_glob_produced: bool = False
     """Whether all matches of the task's glob come from other tasks, and none from the workflow's directory."""
     certain_writers: set[int] = field(default_factory=set)
@@ -406,9 +404,6 @@ class _EdgeBuilder:
             if n in by_reader or task.inherits_items:
                 check_cpu_limit()
                 self._add_dependencies(n, by_reader[n])
-        for match in found:
-            if match.read.is_glob and match.written.n not in self._results[match.read.n].writers:
-                self._ignore_in_glob(match)
         self._check_named_files()
         return dict(self._results)
 
@@ -649,12 +644,6 @@ class _EdgeBuilder:
                 )
                 self._problems.append(ValidationProblem(read.path.location, message))
                 return
-
-    def _ignore_in_glob(self, match: _Match) -> None:
-        """Keep a glob from matching an output of a later task, which exists only if the map is being rerun."""
-        result, ignored = self._results[match.read.n], to_stars(match.written.pattern)
-        if "{" not in ignored and not match_glob(ignored, [to_stars(match.read.pattern)]):
-            result.glob_ignored = tuple(dict.fromkeys((*result.glob_ignored, ignored)))
 
 
 def _iter_acyclic(matches: Sequence[_Match], edges: Sequence[Collection[int]]) -> Iterator[_Match]:

@@ -295,9 +295,7 @@ class GlobListingSpec(WorkflowDirectorySpec):
 
     pattern: str
     in_run: bool = False
-    """Whether to search the run directory too. That is not done for a map that does not depend on any task."""
-    ignored: tuple[str, ...] = ()
-    """Patterns for the outputs of later tasks, which are in the run directory if the map is being rerun."""
+    """Whether to search the outputs of upstream tasks too, which a map without dependencies does not do."""
     task_queue: str = ""
     """The queue of the map's items. An absolute pattern is matched on the host where they run."""
 

@@ -473,12 +473,27 @@ class PublishSpec(TaskKindSpec):
     """The outputs to deliver: files, directories, or patterns with `*`. They keep their relative paths."""
 
 
+class OutputVariantSpec(TaskKindSpec):
+    """A published output whose path differs between runs, such as `daily/{{ params.day }}.csv`."""
+
+    form: str
+    """The path, with `*` for each template."""
+    params: dict[str, Any] = Field(default={})
+    """The parameters that the path uses."""
+    is_per_run: bool = False
+    """Whether it also uses attributes of the run, or the results of tasks."""
+
+
 class StageTaskSpec(WorkflowDirectorySpec):
     """The files to transfer, in order. In a workflow file, the list is written directly under `stage`."""
 
     items: tuple[StageItemSpec, ...] = Field(default=(), min_length=1, max_length=10_000)
     publish: SkipJsonSchema[PublishSpec | None] = None
     """What the task that is added for the workflow's `publish` field delivers, instead of `items`."""
+    variants: SkipJsonSchema[tuple[OutputVariantSpec, ...]] = ()
+    """The published outputs that do not replace those of other runs."""
+    logical_time: SkipJsonSchema[str | None] = None
+    """The logical time of a run that publishes."""
 
     @model_validator(mode="before")
     @classmethod

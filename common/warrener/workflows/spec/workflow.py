@@ -7,6 +7,8 @@ collected, and none is raised here.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -27,6 +29,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE
+from warrener.workflows.planning.map_chains import list_declared_paths
 from warrener.workflows.spec.base import (
     NameSyntaxRule,
     SpecModel,
@@ -62,6 +65,9 @@ from warrener.workflows.spec.task_parser import (
     parse_defaults,
 )
 from warrener.workflows.spec.triggers import DatasetFreshnessSpec, DatasetTriggerSpec
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.filters import TemplateError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -246,7 +252,8 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     defaults = parse_defaults(({"task_class": header.task_class} if header.task_class else {}) | others, problems)
     default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
     parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
-    tasks = (*map(parser.parse, header.tasks), *_build_publish_task(header, problems))
+    tasks = tuple(map(parser.parse, header.tasks))
+    tasks += _build_publish_task(header, tasks, problems)
     tasks = assign_sites(tasks, header.site, problems)
     tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
     tasks = _mark_confinable(add_environment_tasks(tasks, software, problems))
@@ -332,7 +339,26 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
     return tuple(apply_to_sensors(task) if "awaits" in task.data else task for task in tasks)
 
 
-def _build_publish_task(header: WorkflowFieldsSpec, problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
+def _list_output_variants(tasks: Sequence[TaskSpec], published: Sequence[str]) -> list[dict[str, Json]]:
+    """Return the `OutputVariantSpec` of each output that may be published, and whose path differs between runs."""
+    patterns = [normalize_path(to_wildcards(text)).split("/") for text in published]
+    variants: list[dict[str, Json]] = []
+    for text in dict.fromkeys(path.text for task in tasks for path in list_declared_paths(task, "outputs")):
+        if TEMPLATE_OPEN not in text:
+            continue
+        form = normalize_path(to_wildcards(text))
+        if any(all(a == b or "*" in a + b for a, b in zip(form.split("/"), each, strict=False)) for each in patterns):
+            with suppress(TemplateError):  # It is reported when the graph is built.
+                used = compile_template(text).references
+                params = {name: f"{{{{ params[{name!r}] }}}}" for name in sorted(used.params - {"*"})}
+                if (is_per_run := bool(used.run or used.tasks or "*" in used.params)) or params:
+                    variants.append({"form": form, "params": params, "is_per_run": is_per_run})
+    return variants
+
+
+def _build_publish_task(
+    header: WorkflowFieldsSpec, tasks: Sequence[TaskSpec], problems: list[ValidationProblem]
+) -> tuple[TaskSpec, ...]:
     """Return the stage task that delivers the workflow's `publish` entries, if it has any."""
     if header.publish is None or PUBLISH_TASK_NAME in header.tasks:
         return ()
@@ -346,7 +372,11 @@ def _build_publish_task(header: WorkflowFieldsSpec, problems: list[ValidationPro
             for problem, _ in convert_validation_error(error, PublishSpec, ("publish",))
         )
         return ()
-    spec = {"publish": {**publish, "files": ensure_list(publish["files"])}}
+    spec: dict[str, Json] = {"publish": {**publish, "files": ensure_list(publish["files"])}}
+    if variants := _list_output_variants(tasks, ensure_list(publish["files"])):
+        spec["variants"] = variants
+    if header.schedule or any(variant["is_per_run"] for variant in variants):
+        spec["logical_time"] = "{{ run.logical_time }}"
     # A branch that was not taken has no results, which must not keep the others from being delivered.
     policy = TaskPolicy(join=JoinMode.NONE_FAILED, task_class=header.task_class)
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))

@@ -1,0 +1,156 @@
+"""The record of what Warrener has written to a directory or bucket of the user, and the rules that follow from it.
+
+For each path, the record has the contents that Warrener may have left there, and the runs that published it. It is
+saved before anything is replaced, with both the old and the new content, so a crash never makes either look like the
+user's. Without a record, every file that differs counts as the user's.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Iterable, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from warrener.core.ids import get_creation_key
+from warrener.files.manifest import Entry, PathPatterns, is_inner_path, is_selected
+
+
+class Publication(NamedTuple):
+    """A run that publishes.
+
+    Attributes:
+        workflow: The name of its workflow.
+        run: Its ID.
+        patterns: The paths and patterns that it publishes. Each one that selects anything is replaced as a unit.
+        logical_time: Its logical time in UTC and ISO 8601, if it has one.
+        variants: The forms of the outputs whose paths differ between runs, such as `daily/*.csv`, each with what
+            identifies this run's paths, such as the day. A run removes only the files of its own variant.
+    """
+
+    workflow: str
+    run: str
+    patterns: Sequence[str]
+    logical_time: str = ""
+    variants: Sequence[tuple[str, str]] = ()
+
+    def get_owner(self, path: str) -> str:
+        """Return a name for the runs whose results at a path replace each other."""
+        values = [value for form, value in self.variants if fnmatchcase(path, form) or fnmatchcase(path, f"{form}/*")]
+        suffix = hashlib.sha256(json.dumps(sorted({*values})).encode()).hexdigest()[:16] if values else ""
+        return f"{self.workflow} {suffix}"
+
+    def is_older(self, run: str, logical_time: str) -> bool:
+        """Return whether this run is older than another. Logical times decide if both have one and they differ."""
+        if logical_time and self.logical_time and logical_time != self.logical_time:
+            return self.logical_time < logical_time
+        return get_creation_key(self.run) < get_creation_key(run)
+
+
+class DeliveryPlan(NamedTuple):
+    """What a delivery does.
+
+    Attributes:
+        entries: The entries to deliver.
+        stale: The paths that earlier runs have published and that are no longer results, innermost first.
+        superseded: For each entry that is left out, the newer run whose results are there.
+    """
+
+    entries: Sequence[Entry]
+    stale: Sequence[str]
+    superseded: dict[str, str]
+
+
+class _PathRecord(NamedTuple):
+    """The result of `describe_content` for what Warrener may have left, and the run and logical time of each owner."""
+
+    contents: list[str]
+    owners: dict[str, tuple[str, str]]
+
+
+def describe_content(entry: Entry) -> str:
+    """Return a text that is equal for entries that differ at most in their metadata."""
+    return entry.digest or f"{entry.kind} {entry.target}"
+
+
+class DeliveryRecord:
+    """The record for one destination, given the result of `to_bytes`. A malformed one counts as empty."""
+
+    def __init__(self, data: bytes = b"") -> None:
+        try:
+            self._paths = {
+                path: _PathRecord([*contents], {owner: (str(run), str(time)) for owner, (run, time) in owners.items()})
+                for path, (contents, owners) in json.loads(data).items()
+                if is_inner_path(path)
+            }
+        except (ValueError, TypeError, AttributeError, RecursionError):
+            self._paths = {}
+
+    def to_bytes(self) -> bytes:
+        return json.dumps(self._paths, separators=(",", ":")).encode()
+
+    def has_written(self, found: Entry) -> bool:
+        """Return whether Warrener has written what was found at a path."""
+        return found.path in self._paths and describe_content(found) in self._paths[found.path].contents
+
+    def is_published(self, path: str) -> bool:
+        """Return whether any run has published a path."""
+        return path in self._paths and bool(self._paths[path].owners)
+
+    def is_being_replaced(self, found: Entry) -> bool:
+        """Return whether Warrener has written what was found, and `begin` has recorded its successor."""
+        return self.has_written(found) and self._paths[found.path].contents[-1] != describe_content(found)
+
+    def plan(self, entries: Iterable[Entry], run: Publication | None, exists: Callable[[str], bool]) -> DeliveryPlan:
+        """Decide what to deliver and what to remove. The paths that `run` gives up lose it as their owner."""
+        entries = sorted(entries)
+        if run is None:
+            return DeliveryPlan(entries, (), {})
+
+        def list_units(path: str) -> list[tuple[str, str]]:
+            return [(pattern, run.get_owner(path)) for pattern in run.patterns if is_selected(path, pattern)]
+
+        newer_units, superseded = dict[tuple[str, str], str](), dict[str, str]()
+        for path, record in self._paths.items():
+            for owner, other in record.owners.items():
+                if run.is_older(*other) and exists(path):
+                    newer_units |= {unit: other[0] for unit in list_units(path) if unit[1] == owner}
+        for entry in entries:
+            newer = [newer_units[unit] for unit in list_units(entry.path) if unit in newer_units] if newer_units else []
+            if entry.path in self._paths and not self.has_written(entry):
+                others = self._paths[entry.path].owners.values()
+                newer += (other[0] for other in others if run.is_older(*other) and exists(entry.path))
+            if newer:
+                superseded[entry.path] = newer[0]
+        paths, stale = {entry.path for entry in entries}, list[str]()
+        # A pattern without any results keeps the earlier ones, because its tasks were skipped.
+        replaced = PathPatterns([each for each in run.patterns if any(is_selected(path, each) for path in paths)])
+        for path in sorted(self._paths.keys() - paths, reverse=True):
+            owners, owner = self._paths[path].owners, run.get_owner(path)
+            if owner in owners and path in replaced and newer_units.keys().isdisjoint(list_units(path)):
+                if len(owners) == 1:
+                    stale.append(path)
+                else:
+                    del owners[owner]
+        return DeliveryPlan([entry for entry in entries if entry.path not in superseded], stale, superseded)
+
+    def begin(self, entry: Entry, found: Entry | None, run: Publication | None) -> None:
+        """Record that an entry is about to replace what was found at its path, unless that has its content."""
+        content, old = describe_content(entry), None if found is None else describe_content(found)
+        before = self._paths.get(entry.path, _PathRecord([], {}))
+        if entry.kind == "directory" and old == content and content not in before.contents:
+            contents = []  # The directory is the user's, and keeps its mode.
+        else:
+            contents = [old, content] if old and old != content and old in before.contents else [content]
+        owners = before.owners if content in before.contents or not contents else {}
+        if run is not None:
+            owners = owners | {run.get_owner(entry.path): (run.run, run.logical_time)}
+        self._paths[entry.path] = _PathRecord(contents, owners)
+
+    def finish(self, plan: DeliveryPlan) -> None:
+        """Record that a plan has been carried out."""
+        for entry in plan.entries:
+            del self._paths[entry.path].contents[:-1]
+        for path in plan.stale:
+            del self._paths[path]
