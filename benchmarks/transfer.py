@@ -16,7 +16,7 @@ from warrener.core.ids import RunId
 from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import DirectoryCapableTransfer
 from warrener_services.data_staging.directory_copy import transfer_directory
-from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
+from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 _LARGE_BYTES: Final = 256 * 1024 * 1024
 _PIECE_BYTES: Final = 1024 * 1024
@@ -45,7 +45,7 @@ async def _measure(directory: Path, server: SshServer, files: int) -> dict[str, 
             large.write(piece)
     for number in range(files):
         (remote_dir / "small" / f"{number:06}").write_bytes(piece[:_SMALL_BYTES])
-    url, ours = f"sftp://{host}{remote_dir}", RunDirectoryTransfer(site, run)
+    url, ours = f"sftp://{host}{remote_dir}", DirectoryTransfer(site.runs_dir, run)
     async with open_transfers(site, stage_sftp=[f"{host}{remote_dir}"], ssh=server.client) as transfers:
         sftp = transfers.load("sftp")
         assert isinstance(sftp, DirectoryCapableTransfer)

@@ -25,7 +25,7 @@ from warrener_plugins.testing.transfers import (
     make_source,
     read_file,
 )
-from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
+from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 
 def list_files(directory: Path) -> list[Path]:
@@ -223,7 +223,7 @@ class TestRunDirectory(TransferTestSuite):
         return TransferTestLocation(str, lambda name, data: (run_dir / name).write_bytes(data), forbidden_url="../data")
 
     @pytest.fixture
-    def transfer(self, run_files: RunDirectoryTransfer) -> RunDirectoryTransfer:
+    def transfer(self, run_files: DirectoryTransfer) -> DirectoryTransfer:
         return run_files
 
     async def test_checksums_are_computed(

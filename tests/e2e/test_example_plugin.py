@@ -45,7 +45,7 @@ def test_workflow_from_readme_runs_only_with_plugin(installed: dict[str, str]) -
     with tempfile.TemporaryDirectory(prefix="warrener-") as name:  # The path of a Unix socket must be short.
         directory = Path(name)
         (directory / "unzip.yaml").write_text(workflow)
-        (directory / "mistake.yaml").write_text(workflow.replace("!/", "/"))
+        (directory / "mistake.yaml").write_text(workflow.replace("{{ params.archive }}!/", "/"))
         with zipfile.ZipFile(directory / "data.zip", "w") as archive:
             archive.writestr("greeting.txt", "hello")
         without_plugin, terminal = Terminal.create(directory), Terminal.create(directory, **installed)
@@ -56,5 +56,5 @@ def test_workflow_from_readme_runs_only_with_plugin(installed: dict[str, str]) -
         assert "write zip:ARCHIVE!/MEMBER" in rejected.stdout + rejected.stderr
 
         with terminal.run_up():
-            terminal.submit("unzip.yaml", "--watch")
+            terminal.submit("unzip.yaml", "-p", f"archive={directory}/data.zip", "--watch")
         assert (directory / "extracted.txt").read_text() == "hello"

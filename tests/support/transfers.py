@@ -9,7 +9,7 @@ from warrener.config.settings import SiteSettings
 from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import Transfer, TransferredFile, WritableTransfer
 from warrener.transfers.registry import TransferRegistry
-from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
+from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 
 def open_transfers(site: SiteLayout, **settings: object) -> TransferRegistry:
@@ -20,7 +20,7 @@ def open_transfers(site: SiteLayout, **settings: object) -> TransferRegistry:
 async def fetch_file(transfer: Transfer, url: str, to: Path, *, sha256: str | None = None) -> TransferredFile:
     """Copy a file to a path in a run directory."""
     run, path = _split_run_path(to)
-    async with transfer.for_run(run.directory).open(url) as source:
+    async with transfer.open(url) as source:
         return await run.store(replace(source, sha256=sha256), path)
 
 
@@ -32,9 +32,9 @@ async def deliver_file(transfer: Transfer, file: Path, url: str) -> TransferredF
         return await transfer.store(source, url)
 
 
-def _split_run_path(path: Path) -> tuple[RunDirectoryTransfer, str]:
+def _split_run_path(path: Path) -> tuple[DirectoryTransfer, str]:
     root, _, rest = str(path).rpartition("/runs/")
     if not Path(root).is_absolute():  # The site would be below the working directory, which is the checkout.
         raise ValueError(f"{path} is not in a run directory; use an absolute path of the form SITE/runs/RUN/FILE")
     run, _, relative = rest.partition("/")
-    return RunDirectoryTransfer(SiteLayout("here", Path(root)), Path(root, "runs", run)), relative
+    return DirectoryTransfer(Path(root, "runs"), Path(root, "runs", run)), relative

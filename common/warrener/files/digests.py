@@ -113,6 +113,20 @@ class DigestCache:
                     return digest
         return None
 
+    def remember_download(self, version: str, digest: str) -> None:
+        """Record the digest of a remote file, given a text that identifies its location and its version."""
+        with suppress(OSError):
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with open_directory(self._directory) as dir_fd:
+                write_atomically(dir_fd, hashlib.sha256(version.encode()).hexdigest(), digest.encode())
+
+    def find_download(self, version: str) -> str | None:
+        """Return the digest that `remember_download` has recorded, if any."""
+        with suppress(OSError):
+            os.utime(path := self._directory / hashlib.sha256(version.encode()).hexdigest())
+            return read_regular_file(path, _MAX_RECORD_BYTES).decode(errors="replace")
+        return None
+
 
 def _compute_digest(descriptor: int) -> str:
     digest = hashlib.sha256()

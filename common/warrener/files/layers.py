@@ -10,7 +10,7 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.messages.files import Layer, parse_task_files
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
-from warrener.workflows.planning.map_items import list_followed_maps
+from warrener.workflows.planning.map_items import list_followed_maps, may_be_stored_list
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
@@ -39,6 +39,8 @@ class DependencyGraph:
     Attributes:
         positions: The position of each task in an order in which they could run.
         maps: The tasks with `for_each`.
+        readers: For each map whose list may be a stored value, the name of the task that splits that into items.
+        reader_numbers: The numbers of those tasks that have been looked up, by the number of the map's first item.
     """
 
     def __init__(
@@ -54,6 +56,8 @@ class DependencyGraph:
                 if link["of"] in tasks:
                     self._needs[n].setdefault(link["of"], True)
         self._final_tasks, self.maps = set(final_tasks), {n for n, fields in tasks.items() if fields}
+        self.readers: dict[int, str] = {}
+        self.reader_numbers: dict[int, int | None] = {}
         order = sorted(TopologicalSorter(self._needs).static_order(), key=self._final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
 
@@ -61,7 +65,9 @@ class DependencyGraph:
     def from_rows(cls, rows: Collection[TaskRow], edges: Iterable[Edge]) -> DependencyGraph:
         """Return the graph of a run's top-level tasks."""
         tasks = {row.n: row.for_each if '"for_each"' in row.spec else {} for row in rows}
-        return cls(tasks, edges, [row.n for row in rows if row.policy.is_finally])
+        graph = cls(tasks, edges, [row.n for row in rows if row.policy.is_finally])
+        graph.readers = {row.n: f"{row.name}[]" for row in rows if may_be_stored_list(tasks[row.n])}
+        return graph
 
     def list_upstream(self, task: int) -> list[UpstreamTask]:
         """Return the tasks whose outputs a task gets. The outputs of later ones replace those of earlier ones."""

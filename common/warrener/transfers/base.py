@@ -1,7 +1,7 @@
 """The plug-in interface for transfers. A transfer gives `stage` tasks access to the files of one URL scheme.
 
 A transfer only opens and stores files. To copy a file, the `data_staging` service opens it with the transfer for its
-source, and stores it with the transfer for its destination. The run directory is accessed through the same interface.
+source, and stores it with the transfer for its destination. The run's files are accessed through the same interface.
 Subclass the class that matches what the scheme can do:
 
 * `Transfer` reads single files.
@@ -13,7 +13,7 @@ All methods report failures by raising `TaskFailedError`, with a message that na
 cause is `REJECTED` if the location is invalid or not allowed, and `STAGE` otherwise. Any user who can submit a workflow
 can choose a URL, so a transfer must check that the operator allows access to it.
 
-A *location* is a URL, or a path relative to the run directory. A location that ends with a slash is a directory. See
+A *location* is a URL, or the relative path of a file of the run. A location that ends with a slash is a directory. See
 docs/reference/plugins.md.
 """
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
     from warrener.ssh.client import SshHost
     from warrener.ssh.connections import SshConnectionPool
-    from warrener.transfers.confined_paths import ConfinedPath
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 """The delays before resuming after consecutive interruptions with no progress between them."""
@@ -173,13 +172,6 @@ class Transfer(ABC):
         Raises:
             ValueError: If the URL is invalid. The message is shown to the user.
         """
-
-    def for_run(self, run_dir: ConfinedPath) -> Transfer:  # noqa: ARG002 - used by subclasses
-        """Return the transfer to use for a task of the run that has this directory. By default, this is `self`.
-
-        Override this method if URLs can refer to files in the run directory. The result is not closed separately.
-        """
-        return self
 
     @abstractmethod
     def open(self, location: str) -> AbstractAsyncContextManager[TransferSourceFile]:

@@ -70,18 +70,6 @@ def confine_path(root: Path, relative: str) -> ConfinedPath:
     return ConfinedPath(root, names)
 
 
-def confine_to_run_dir(runs: Path, path: Path) -> ConfinedPath:
-    """Convert a path below a run directory to a `ConfinedPath`.
-
-    Raises:
-        TaskFailedError: If the path is anywhere else. The cause is `REJECTED`.
-    """
-    file = confine_path(runs, os.path.relpath(path, runs)) if ".." not in path.parts else None
-    if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run directory and a file in it
-        raise TaskFailedError(FailureCause.REJECTED, f"{path} is not inside a run directory in {runs}")
-    return file
-
-
 def find_containing_root(roots: Sequence[Path], path: str) -> ConfinedPath | None:
     """Return an absolute path as a `ConfinedPath` below the first root that contains it, or `None` if none does.
 

@@ -21,13 +21,16 @@ class UnusableNameError(TaskFailedError):
     """A file that matches a glob has a name that cannot be declared as an input of a job."""
 
 
-def list_glob_items(spec: GlobListingSpec, upstream: FileView | None, access: LocalAccess) -> dict[str, Json]:
+def list_glob_items(
+    spec: GlobListingSpec, upstream: FileView | None, access: LocalAccess, code_dir: Path | None = None
+) -> dict[str, Json]:
     """Return the items of a glob by path, sorted by path. This blocks on disk I/O.
 
     Args:
         spec: The glob, with its templates rendered.
         upstream: The outputs of the upstream tasks, or None to list only the files that exist before the run.
         access: The paths that this host may read.
+        code_dir: The directory with the workflow's code package, if the glob has one.
 
     Raises:
         TaskFailedError: If nothing matches, if a matching name cannot be used as an item, or if this host may not read
@@ -40,17 +43,20 @@ def list_glob_items(spec: GlobListingSpec, upstream: FileView | None, access: Lo
         depth = pattern.count("/") + 1
         paths += {"/".join(entry.path.split("/")[:depth]) for entry in upstream.select(pattern)}
         places.append("the outputs of the upstream tasks")
-    hint = ""
-    if (base := _get_source_directory(spec, access, is_optional=bool(places))) is not None:
+    hint, sources = "", list[str]()
+    if code_dir is not None and not is_external_path(pattern):
+        sources += match_source_paths(code_dir, pattern)
+        places.append("the code package")
+    if (base := _get_source_directory(spec, access, is_optional=bool(places or spec.code))) is not None:
         fixed = pattern.partition("*")[0].rpartition("/")[0]
         access.resolve(base / fixed)  # Do not reveal whether a forbidden file exists.
-        sources = match_source_paths(base, pattern)
-        for path in sources:
+        for path in match_source_paths(base, pattern):
             access.resolve(base / path)
-        paths += (path for path in sources if upstream is None or not upstream.is_replaced(path))
+            sources.append(path)
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
         hint = suggest_path(base, fixed) if fixed and not sources else ""
-    return _build_items(spec, paths, f"in {' or in '.join(places)}{hint}")
+    paths += (path for path in sources if upstream is None or not upstream.is_replaced(path))
+    return _build_items(spec, paths, f"in {' or in '.join(places) or 'the code package'}{hint}")
 
 
 async def list_remote_glob_items(

@@ -7,15 +7,19 @@ from warrener_plugins.testing.transfers import TransferTestLocation, TransferTes
 
 class TestZipTransfer(TransferTestSuite):
     @pytest.fixture
-    def server(self, run_dir):
-        members = {}
+    def server(self, tmp_path):
+        members, directory = {}, tmp_path / "archives"
+        directory.mkdir()
 
         def put_file(name, data):
             members[name] = data
-            with zipfile.ZipFile(run_dir / "data.zip", "w", zipfile.ZIP_DEFLATED) as archive:
+            with zipfile.ZipFile(directory / "data.zip", "w", zipfile.ZIP_DEFLATED) as archive:
                 for member in members.items():
                     archive.writestr(*member)
 
         return TransferTestLocation(
-            lambda path: f"zip:data.zip!/{path}", put_file, forbidden_url="zip:../other/data.zip!/a"
+            lambda path: f"zip:{directory}/data.zip!/{path}",
+            put_file,
+            settings={"stage_roots": [directory]},
+            forbidden_url=f"zip:{tmp_path}/other/data.zip!/a",
         )

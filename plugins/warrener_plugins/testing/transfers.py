@@ -30,7 +30,7 @@ from warrener.transfers.base import (
 )
 from warrener.transfers.registry import TransferRegistry
 from warrener_services.data_staging.directory_copy import transfer_directory
-from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
+from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 DATA = Random(0).randbytes(300_000)  # noqa: S311 - test data
 DIGEST = hashlib.sha256(DATA).hexdigest()
@@ -90,23 +90,21 @@ class TransferTestSuite:
 
     @pytest.fixture
     def run_dir(self, site: SiteLayout) -> Path:
-        """Provide the directory of the run for which the transfer works."""
+        """Provide the directory into which the tests copy files."""
         site.get_run_dir(RUN).mkdir(parents=True)
         return site.get_run_dir(RUN)
 
     @pytest.fixture
-    def run_files(self, site: SiteLayout, run_dir: Path) -> RunDirectoryTransfer:
-        """Provide the object that reads and writes files in the run directory."""
-        return RunDirectoryTransfer(site, run_dir)
+    def run_files(self, site: SiteLayout, run_dir: Path) -> DirectoryTransfer:
+        """Provide the object that reads and writes files in that directory."""
+        return DirectoryTransfer(site.runs_dir, run_dir)
 
     @pytest_asyncio.fixture
-    async def transfer(
-        self, server: TransferTestLocation, site: SiteLayout, run_files: RunDirectoryTransfer
-    ) -> AsyncIterator[Transfer]:
+    async def transfer(self, server: TransferTestLocation, site: SiteLayout) -> AsyncIterator[Transfer]:
         """Provide the transfer for the server's scheme, created as a worker creates it."""
         settings = SiteSettings.model_validate({"state": site.root.parent, **server.settings})
         async with TransferRegistry(settings) as transfers:
-            yield transfers.get_for_url(server.get_url("data")).for_run(run_files.directory)
+            yield transfers.get_for_url(server.get_url("data"))
 
     @pytest.fixture
     def writer(self, transfer: Transfer) -> WritableTransfer:
@@ -130,7 +128,7 @@ class TransferTestSuite:
         self,
         transfer: Transfer,
         server: TransferTestLocation,
-        run_files: RunDirectoryTransfer,
+        run_files: DirectoryTransfer,
         run_dir: Path,
         data: bytes,
     ) -> None:
@@ -265,7 +263,7 @@ class TransferTestSuite:
         self,
         directories: DirectoryCapableTransfer,
         server: TransferTestLocation,
-        run_files: RunDirectoryTransfer,
+        run_files: DirectoryTransfer,
         run_dir: Path,
     ) -> None:
         files, url = {"a": DATA, "deep/b": b""}, server.get_url("copy/")

@@ -27,7 +27,7 @@ async def run(
     async with TransferRegistry(settings) as transfers, open_site_files(settings, get_site(settings)) as stores:
         transfers.load("file")  # This reports mistakes in WARRENER_STAGE_ROOTS at startup.
         open_cleaner = partial(open_storage_cleaner, settings) if settings.storage else None
-        executor = StageExecutor(transfers, stores)
+        executor = StageExecutor(transfers, stores, settings.gateway_url)
         await run_worker(settings, broker, executor, slot_group=slot_group, open_cleaner=open_cleaner)
 
 

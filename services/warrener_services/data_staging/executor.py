@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from itertools import islice
+from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
@@ -147,12 +148,13 @@ class StageExecutor:
     Args:
         transfers: The worker's transfers.
         stores: The stores that the worker can reach. The default is that of each attempt's site alone.
+        gateway_url: Where code packages are downloaded from.
     """
 
     kind = TaskKind.STAGE
 
-    def __init__(self, transfers: TransferRegistry, stores: SiteFiles | None = None) -> None:
-        self._stores = stores
+    def __init__(self, transfers: TransferRegistry, stores: SiteFiles | None = None, gateway_url: str = "") -> None:
+        self._stores, self._gateway_url = stores, gateway_url
         self._transfers, self._settings = transfers, transfers.context.settings
         self._http = RestrictedHttpClient(self._settings.stage_hosts)
         self._download_locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
@@ -187,7 +189,9 @@ class StageExecutor:
             listing, upstream = assignment.parse_spec(ReadItemFileSpec), await load_upstream()
             if listing.glob is None:
                 return (await read_file_page(listing, upstream, run)).model_dump()
-            return (await list_glob_page(listing, upstream, self._transfers, assignment.site, report_wait)).model_dump()
+            code_dir = await self._install_code(listing.glob.code, assignment)
+            page = await list_glob_page(listing, upstream, self._transfers, assignment.site, code_dir, report_wait)
+            return page.model_dump()
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
             return await self._publish(spec, await load_upstream(), run, assignment)
@@ -203,6 +207,17 @@ class StageExecutor:
         return _build_output(
             [_describe_file(item, file) for item, files in zip(items, transferred, strict=True) for file in files]
         )
+
+    async def _install_code(self, digest: str | None, assignment: AssignedAttempt) -> Path | None:
+        if digest is None:
+            return None
+        from warrener.worker.code_fetcher import CodePackageFetcher
+
+        site, dispatch = assignment.site, assignment.dispatch
+        fetcher = CodePackageFetcher(site.packages_dir, self._gateway_url)
+        directory = site.get_code_dir(dispatch.project, digest)
+        await fetcher.install(digest, dispatch.code_address, partial(_report_wait, assignment), directory)
+        return directory
 
     async def _publish(
         self, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer, assignment: AssignedAttempt
@@ -299,6 +314,7 @@ class StageExecutor:
             if not await run_in_thread(run.add_stored_output, name, item.sha256, source):
                 await store(source)
                 await run_in_thread(run.add_outputs, [(name, item.sha256)])
+                await run_in_thread(run.advertise, item.sha256)
         return TransferredFile(name, run.outputs[name].size_bytes, item.sha256)
 
 

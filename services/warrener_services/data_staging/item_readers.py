@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from functools import partial
+from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_url, normalize_path
@@ -22,9 +23,10 @@ from warrener.workflows.planning.stored_items import read_stored_page
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
 
-async def list_glob_page(
-    spec: ReadItemFileSpec, upstream: FileView, transfers: TransferRegistry, site: SiteLayout, report_wait: WaitReporter
-) -> ItemFilePage:
+async def list_glob_page(  # noqa: PLR0917 - the places to search
+    spec: ReadItemFileSpec, upstream: FileView, transfers: TransferRegistry, site: SiteLayout, code_dir: Path | None,
+    report_wait: WaitReporter,
+) -> ItemFilePage:  # fmt: skip
     """List the next items of a glob. Raises `TaskFailedError`."""
     glob = spec.glob
     assert glob is not None
@@ -35,7 +37,7 @@ async def list_glob_page(
         else:
             access = LocalAccess.from_settings(transfers.context.settings)
             items = await list_remote_glob_items(glob, site, report_wait) or await run_in_thread(
-                list_glob_items, glob, upstream, access
+                list_glob_items, glob, upstream, access, code_dir
             )
     except OSError as error:
         raise TaskFailedError(FailureCause.ERROR, f"cannot list {glob.pattern}: {error}") from error
@@ -57,7 +59,7 @@ async def read_file_page(spec: ReadItemFileSpec, upstream: FileView, run: TaskDi
     def read() -> ItemFilePage:
         with run.files.local.open(entry.key) as descriptor, os.fdopen(descriptor, "rb", closefd=False) as file:
             if spec.inline_bytes is None:
-                return read_item_page(file, spec.cursor, is_json=spec.is_json)
+                return read_item_page(file, spec.cursor, entry.digest, is_json=spec.is_json)
             page = read_stored_page(file, spec, run.directory.path)
         paths = [path for path in run.directory.path.rglob("*") if path.is_file()]
         run.add_outputs(

@@ -13,37 +13,29 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from warrener.core.shell_and_paths import normalize_path
 from warrener.files.base import MissingContentError
 from warrener.files.manifest import Entry, overlay
 from warrener.files.run_files import RunFiles
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
 from warrener.messages.files import TaskFiles
 from warrener.transfers.base import TransferSourceFile
-from warrener.transfers.confined_paths import ConfinedPath, open_source
+from warrener.transfers.confined_paths import open_source
 from warrener.worker.executor import AssignedAttempt
-from warrener_services.data_staging.transfers.file import LocalTransfer
+from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 
-class TaskDirectoryTransfer(LocalTransfer):
+class TaskDirectoryTransfer(DirectoryTransfer):
     """Reads the outputs of a task's upstream tasks, and writes its own. Locations are their relative paths."""
 
     def __init__(self, assignment: AssignedAttempt, files: RunFiles) -> None:
         site, dispatch = assignment.site, assignment.dispatch
         self._assignment, self.files = assignment, files
-        path = site.get_run_dir(dispatch.run, dispatch.project) / ".staging" / str(dispatch.n)
-        self.directory = ConfinedPath(site.runs_dir, path.relative_to(site.runs_dir).parts)
+        super().__init__(site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / ".staging" / str(dispatch.n))
         self._outgoing = site.get_attempt_work_dir(dispatch.ref)
         self.outputs: dict[str, Entry] = {}
         """The incoming files that are in the store already."""
 
-    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - all files are writable
-        return self.directory.join(location)
-
-    def normalize_destination(self, location: str) -> str:
-        return normalize_path(location)
-
-    async def check_out(self, entries: Sequence[Entry]) -> StoredFileTransfer:
+    async def check_out(self, entries: Sequence[Entry]) -> DirectoryTransfer:
         """Return a transfer that reads files and directories of the run. Raises `MissingContentError` and `OSError`."""
         await self.files.fetch(entries)
 
@@ -59,7 +51,7 @@ class TaskDirectoryTransfer(LocalTransfer):
                     raise MissingContentError(entry.path, [entry.task]) from None
 
         await run_in_thread(place)
-        return StoredFileTransfer(self._outgoing)
+        return DirectoryTransfer(self._outgoing.parent, self._outgoing)
 
     def add_outputs(self, digests: Iterable[tuple[str, str]]) -> None:
         """Move files that have arrived into the store, given their paths and digests. This blocks on disk I/O."""
@@ -81,6 +73,14 @@ class TaskDirectoryTransfer(LocalTransfer):
             self.outputs[name] = Entry(name, "file", mode, mtime_ns, os.fstat(descriptor).st_size, digest)
         return name in self.outputs
 
+    def advertise(self, digest: str) -> None:
+        """Tell the site's workers to advertise a stored download, so that tasks that need it come here. This blocks."""
+        directory = self._assignment.site.input_cache_dir
+        with suppress(OSError):
+            directory.mkdir(exist_ok=True)
+            link = directory / f"{digest}.{self._assignment.dispatch.project}"
+            link.symlink_to(os.path.relpath(self.files.local.get_path(digest), directory))
+
     async def commit(self, directories: Iterable[str] = ()) -> None:
         """Make the `outputs`, and some directories that may be empty, the outputs of the attempt."""
         entries = [*self.outputs.values()]
@@ -91,27 +91,12 @@ class TaskDirectoryTransfer(LocalTransfer):
         if outputs := await self.files.add_iteration(outputs, self._assignment.dispatch):
             self._assignment.files = TaskFiles(await self.files.save(outputs), outputs.content_digest)
         await run_in_thread(shutil.rmtree, self.directory.path, ignore_errors=True)
-        with suppress(OSError):
-            await run_in_thread(self.directory.path.parent.rmdir)
 
     def remove_outgoing(self) -> None:
         """Remove the files of `check_out`. This blocks on disk I/O."""
         for path in self._outgoing.rglob("*"):
             self.files.local.unlink(path)
         shutil.rmtree(self._outgoing, ignore_errors=True)
-
-
-class StoredFileTransfer(LocalTransfer):
-    """Reads the files that `TaskDirectoryTransfer.check_out` has placed in a directory."""
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = ConfinedPath(directory.parent, (directory.name,))
-
-    def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - it is only read
-        return self._directory.join(location)
-
-    def normalize_destination(self, location: str) -> str:
-        return normalize_path(location)
 
 
 def _get_umask() -> int:

@@ -18,9 +18,9 @@ from warrener.fs.threads import run_in_thread
 from warrener.targets.base import Target
 from warrener.targets.provider import TargetProvider
 from warrener.transfers.local_access import LocalAccess
+from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.startup import get_site
 from warrener.worker.targets import get_served_targets
-from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.local_host import LocalJobHost

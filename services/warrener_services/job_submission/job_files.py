@@ -49,10 +49,10 @@ from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
+from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 _MAX_FILL_ROUNDS = 4

@@ -1,20 +1,19 @@
 """Gives jobs the objects that their `inputs` name by URL.
 
 `s3://bucket/key` becomes `s3/bucket/key` in the job's directory. The symlink `s3:/bucket` makes the URL itself a
-valid relative path, so that no command has to be rewritten. It also tells `expand_glob` to skip these files.
+valid relative path, so that no command has to be rewritten.
 
 The cache key has the versions that the object store reports, so a cache hit downloads nothing. Otherwise the worker
-downloads the objects into the attempt's directory, from where they are staged like any source file. Large ones also get
-a hard link in the site's input cache, so that the items of a map do not each download a shared reference. A cached file
-keeps the modification time of its object, which reveals a job that has written to it.
+downloads the objects into the project's store, and remembers the digest of each version. An unchanged object is thus
+downloaded again only after the store has lost it.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
@@ -29,12 +28,11 @@ from warrener.core.sizes import format_size
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, PathPatterns
-from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.storage.base import retry_while_unavailable
 from warrener.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer
-from warrener.transfers.confined_paths import confine_to_run_dir
+from warrener.transfers.confined_paths import ConfinedPath
 from warrener.transfers.receiver import receive_file
 from warrener.workflows.spec.task_kinds import JobSpec
 
@@ -112,16 +110,25 @@ class UrlInputFetcher(AsyncCloseable):
             self._downloads,
             self.get_transfer(url).open(url) as source,
         ):
-            path = await run_in_thread(store.get_incoming_path, secrets.token_hex(16))
-            await receive_file(source, confine_to_run_dir(store.root, path), staged=True)
+            version = f"{store.root} {url} {source.size_bytes} {source.version}"
+            if (digest := await run_in_thread(_find_download, store, version)) is None:
+                path = await run_in_thread(store.get_incoming_path, secrets.token_hex(16))
+                try:
+                    digest = (await receive_file(source, ConfinedPath(path.parent, (path.name,)), staged=True)).sha256
+                    await run_in_thread(store.adopt, digest, path)
+                finally:
+                    await run_in_thread(path.unlink, missing_ok=True)
+                await run_in_thread(store.digests.remember_download, version, digest)
+        return Entry(get_input_path(url), "file", 0o644, (source.mtime_s or 0) * 10**9, source.size_bytes or 0, digest)
 
-        def add() -> Entry:
-            with open_regular_file(path) as file:
-                digest, stats = store.digests.get_digest(file.fileno(), is_final=True), os.fstat(file.fileno())
-            store.adopt(digest, path)
-            return Entry(get_input_path(url), "file", 0o644, stats.st_mtime_ns, stats.st_size, digest)
 
-        return await run_in_thread(add)
+def _find_download(store: DirectoryStore, version: str) -> str | None:
+    """Return the digest of an object's version if the store has that content intact."""
+    with suppress(OSError):
+        if (digest := store.digests.find_download(version)) is not None:
+            with store.open(digest):
+                return digest
+    return None
 
 
 def replace_url_arguments(arguments: Json, inputs: Sequence[str]) -> Json:

@@ -22,7 +22,7 @@ from warrener.db.base import Store
 from warrener.db.store import open_store
 from warrener.fs.code_package import CodePackage, build_package
 from warrener.messages.dispatches import CodePackageDownloadLink
-from warrener_services.job_submission.code_fetcher import CodePackageFetcher
+from warrener.worker.code_fetcher import CodePackageFetcher
 
 DATA = os.urandom(700_000)
 

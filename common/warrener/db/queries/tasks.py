@@ -423,6 +423,11 @@ class TaskQueries(BaseQueries):
         query = _build_select_by_names(skip_replaced=has_items)
         return self._fetch_dict(query, {"run": run, "names": sorted(names)})
 
+    def find_last_before(self, ref: TaskRef, name: str) -> int | None:
+        """Return the number of the last task with a name among those that precede a task in its run."""
+        query = select(tasks.c.n).where(tasks.c.run == ref.run, tasks.c.n < ref.n, tasks.c.name == name)
+        return self._connection.scalar(query.order_by(tasks.c.n.desc()).limit(1))
+
     def list_unfinished(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return the first unfinished tasks of a run."""
         is_unfinished = tasks.c.state.not_in(sorted(FINAL_TASK_STATES))

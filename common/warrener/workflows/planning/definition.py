@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 from warrener.core.caches import TextCache, cache_by_text
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
+from warrener.core.shell_and_paths import is_external_path
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.validation_messages import (
     JsonPath,
@@ -847,6 +848,8 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         directory = {} if files.is_glob_produced else dict(graph.directory_fields)
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
         listing = {"pattern": stored.pop("over"), "in_run": in_run}
+        if not files.is_glob_produced and not is_external_path(for_each.glob):
+            listing["code"] = None if "function" in task.spec else task.spec.get("code")
         stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()
     condition = NO_REFERENCES if task.when is None else compile_expression(task.when).references
     is_when_per_item = (

@@ -98,14 +98,19 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
     return items
 
 
+def may_be_stored_list(fields: Mapping[str, Json]) -> bool:
+    """Return whether the list of a map, given its `for_each` fields, can be the stored result of a function."""
+    return isinstance(over := fields.get("over"), str) and "elements" in over
+
+
 def find_stored_list(
     fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget
 ) -> StoredList | None:
     """Return the reference to a map's items, if they are a function's result that a worker has to read from a file."""
-    if not isinstance(over := fields.get("over"), str) or "elements" not in over:
+    if not may_be_stored_list(fields):
         return None
     with suppress(TemplateError):  # `resolve_items` reports the error.
-        if isinstance(found := compile_expression(over).render(context, budget), StoredList):
+        if isinstance(found := compile_expression(fields["over"]).render(context, budget), StoredList):
             return found
     return None
 
@@ -269,8 +274,8 @@ PAGE_BYTES = MAX_OUTPUT_BYTES - 1024
 class ItemFileCursor(BaseModel):
     """The position in a `for_each` item file at which the next page of items starts.
 
-    `version` is the file's size and modification time, which reveal a change between two pages. A glob
-    uses only `after`, the last path of the previous page.
+    `version` is a part of the file's digest, which reveals a change between two pages. A glob uses
+    only `after`, the last path of the previous page.
     """
 
     model_config = ConfigDict(frozen=True, defer_build=True)
@@ -296,6 +301,8 @@ class GlobListingSpec(WorkflowDirectorySpec):
     pattern: str
     in_run: bool = False
     """Whether to search the outputs of upstream tasks too, which a map without dependencies does not do."""
+    code: str | None = Field(default=None, pattern="^[0-9a-f]{64}$")
+    """The digest of the workflow's code package, whose files match like those of its directory."""
     task_queue: str = ""
     """The queue of the map's items. An absolute pattern is matched on the host where they run."""
 
@@ -335,9 +342,9 @@ def get_glob_page(items: Mapping[str, Json], cursor: ItemFileCursor) -> ItemFile
     return ItemFilePage(items=page, next=None)
 
 
-def read_item_page(file: BinaryIO, cursor: ItemFileCursor, *, is_json: bool) -> ItemFilePage:
+def read_item_page(file: BinaryIO, cursor: ItemFileCursor, digest: str, *, is_json: bool) -> ItemFilePage:
     """Read one page of items from a regular file, skipping blank lines. Raise `ValueError` if the file is invalid."""
-    version = _check_file_version(file, cursor.version)
+    version = _check_file_version(file, digest[:32], cursor.version)
     items: list[Json] = []
     start, number, available_bytes = file.seek(cursor.start_bytes), cursor.line, PAGE_BYTES
     while start <= MAX_ITEM_FILE_BYTES and (line := file.readline(PAGE_BYTES + 1)):
@@ -356,9 +363,8 @@ def read_item_page(file: BinaryIO, cursor: ItemFileCursor, *, is_json: bool) -> 
     )
 
 
-def _check_file_version(file: BinaryIO, expected: str | None) -> str:
+def _check_file_version(file: BinaryIO, version: str, expected: str | None) -> str:
     stats = os.fstat(file.fileno())
-    version = f"{stats.st_size}-{stats.st_mtime_ns}"
     if expected not in (None, version):
         raise ValueError("the file changed while it was being read; add every task that writes it to needs")
     if stats.st_size > MAX_ITEM_FILE_BYTES:

@@ -1,16 +1,18 @@
-"""A transfer for `zip:ARCHIVE!/MEMBER` URLs, which reads a member of a ZIP archive in the run directory."""
+"""A transfer for `zip:ARCHIVE!/MEMBER` URLs, which reads a member of a ZIP archive on the worker's host."""
 
-import os
 import zipfile
 import zlib
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Self
 from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.base import Transfer, TransferSourceFile
-from warrener.transfers.confined_paths import ConfinedPath, open_source
+from warrener.transfers.base import Transfer, TransferContext, TransferSourceFile
+from warrener.transfers.local_access import LocalAccess
 
 CHUNK_BYTES = 1024 * 1024
 # KeyError means that the member is missing, and RuntimeError that it is encrypted or uses an unknown compression.
@@ -20,26 +22,26 @@ ZIP_ERRORS = (OSError, EOFError, KeyError, RuntimeError, zipfile.BadZipFile, zli
 class ZipTransfer(Transfer):
     is_remote = False
 
-    def __init__(self, run_dir: ConfinedPath | None = None) -> None:
-        self._run_dir = run_dir
+    def __init__(self, access: LocalAccess) -> None:
+        self._access = access
+
+    @classmethod
+    def from_context(cls, context: TransferContext) -> Self:
+        return cls(LocalAccess.from_settings(context.settings))
 
     @classmethod
     def validate_url(cls, url: str) -> None:
         if not all(split_url(url)):
             raise ValueError(f"{url[:80]!r} does not name a member of an archive; write zip:ARCHIVE!/MEMBER")
 
-    def for_run(self, run_dir: ConfinedPath) -> Transfer:
-        return ZipTransfer(run_dir)
-
     @asynccontextmanager
     async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
-        assert self._run_dir is not None
         archive_path, member_name = split_url(location)
-        # `join` and `open_source` reject `..` and symlinks, so a workflow cannot read outside its run directory.
-        path = self._run_dir.join(archive_path)
+        # `resolve` rejects a path outside the directories that the operator has allowed.
+        path = await run_in_thread(self._access.resolve, Path("/", archive_path))
 
         def open_member() -> tuple[zipfile.ZipExtFile, int]:
-            file = stack.enter_context(os.fdopen(open_source(path), "rb"))
+            file = stack.enter_context(open_resolved_file(path))
             archive = stack.enter_context(zipfile.ZipFile(file))
             return stack.enter_context(archive.open(member_name)), archive.getinfo(member_name).file_size
 

@@ -1,10 +1,10 @@
 """Access to local files for staging: the files of a run, and those that `file:` URLs name.
 
-A `file:` transfer copies between a run directory and the paths that `LocalAccess` allows:
+A `file:` transfer copies between a run and the paths that `LocalAccess` allows:
 
     file:relative/path      relative to the workflow's directory
     file:/absolute/path     in the workflow's directory or below any root; sources may also be in the site's
-                            environments or the run directory
+                            environments
     file:///absolute/path   the same as above
 
 A root with the prefix `ro:` is read-only. Percent escapes are decoded (`%20` is a space), but `?` and `#` are ordinary
@@ -35,7 +35,6 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.core.system import sync_filesystem
 from warrener.environments.lifecycle import get_project_marker
 from warrener.fs.project_roots import current_project
-from warrener.fs.remote_links import DOWNLOADS_DIR
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.transfers.base import (
@@ -123,12 +122,13 @@ class LocalTransfer(DirectoryCapableTransfer):
         )
 
 
-class RunDirectoryTransfer(LocalTransfer):
-    """Reads and writes the files in one run's directory. Locations are paths relative to that directory."""
+class DirectoryTransfer(LocalTransfer):
+    """Reads and writes the files below `root`, in its subdirectory `directory`. Locations are relative to the latter.
 
-    def __init__(self, site: SiteLayout, directory: Path) -> None:
-        # The root is the directory of all runs, because a job could replace its run directory with a symlink.
-        root = site.checkouts_dir if directory.is_relative_to(site.checkouts_dir) else site.runs_dir
+    Only `root` may be a symlink.
+    """
+
+    def __init__(self, root: Path, directory: Path) -> None:
         self.directory = ConfinedPath(root, directory.relative_to(root).parts)
 
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - all files are writable
@@ -145,13 +145,11 @@ class FileUrlTransfer(LocalTransfer):
     Attributes:
         access: The paths that the worker may use.
         environments_dir: The site's environments. A project may read its own, although the site is forbidden.
-        run_dir: The directory of the run that the transfer is used for, which may also be read.
         directory: The directory of the workflow that the transfer is used for, and its inode number.
     """
 
     access: LocalAccess
     environments_dir: Path
-    run_dir: ConfinedPath | None = None
     directory: tuple[str | None, int | None] = (None, None)
 
     @classmethod
@@ -166,9 +164,6 @@ class FileUrlTransfer(LocalTransfer):
         host = _split_file_url(url)[0]
         if host and "{{" not in host:
             raise ValueError(f"{url[:80]} refers to the host {host[:40]!r}; write file:{host[:40]}/… or file:/path")
-
-    def for_run(self, run_dir: ConfinedPath) -> FileUrlTransfer:
-        return replace(self, run_dir=run_dir)
 
     def for_workflow(self, directory: str | None, inode: int | None) -> FileUrlTransfer:
         """Return the transfer to use for a workflow with this `directory` and `directory_inode`."""
@@ -208,13 +203,11 @@ class FileUrlTransfer(LocalTransfer):
         return file
 
     def _find_site_file(self, path: str) -> ConfinedPath | None:
-        """Return a path if it is in one of the current project's environments, or in the run's directory."""
+        """Return a path if it is in one of the current project's environments."""
         if (file := find_containing_root([self.environments_dir], path)) is not None:
             marker = get_project_marker(current_project.get() or "")
             return file if os.path.lexists(file.root.joinpath(*file.names[:1], marker)) else None
-        if self.run_dir is None or (file := find_containing_root([self.run_dir.root], path)) is None:
-            return None
-        return file if file.names[: len(self.run_dir.names)] == self.run_dir.names else None
+        return None
 
     def _get_workflow_path(self, path: str) -> str | None:
         """Return a path relative to the workflow's directory, or None if it is to be looked up in the roots."""
@@ -299,7 +292,7 @@ def _join_confined(directory: ConfinedPath, path: str) -> ConfinedPath:
 
 def _scan_directory(directory: ConfinedPath, maximum: int) -> list[DirectoryEntry]:
     with open_parent_dir(directory) as descriptor, os.scandir(descriptor) as entries:
-        return [_build_entry(entry) for entry in islice(entries, maximum) if entry.name != DOWNLOADS_DIR]
+        return [_build_entry(entry) for entry in islice(entries, maximum)]
 
 
 def _build_entry(entry: os.DirEntry[str]) -> DirectoryEntry:

@@ -25,7 +25,7 @@ from warrener.ssh.client import DEFAULT_SSH_PORT, SshHost
 from warrener.transfers.base import TransferredFile, TransferSourceFile
 from warrener.transfers.confined_paths import open_parent_dir
 from warrener.transfers.directory_listing import DirectoryEntry
-from warrener_services.data_staging.transfers.file import RunDirectoryTransfer, open_local_source
+from warrener_services.data_staging.transfers.file import DirectoryTransfer, open_local_source
 
 log = structlog.get_logger(__name__)
 
@@ -47,13 +47,13 @@ def find_job_host_transfer(
     return None
 
 
-class JobHostTransfer(RunDirectoryTransfer):
+class JobHostTransfer(DirectoryTransfer):
     """A run directory whose large files are read and written on an SSH host, in one of `stores`."""
 
     def __init__(
         self, site: SiteLayout, directory: Path, host: SshHost, stores: Sequence[RemoteStore], report_wait: WaitReporter
     ) -> None:
-        super().__init__(site, directory)
+        super().__init__(site.runs_dir, directory)
         self._site, self._host, self._report_wait = site, host, report_wait
         self._stores = {store.name: store for store in stores}
         active = [store for store in stores if store.is_active()]

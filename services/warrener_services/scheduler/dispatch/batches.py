@@ -174,6 +174,8 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"first_attempt":{row.first_attempt}'
     if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'
+    if claim and row.kind == TaskKind.STAGE and '"code"' in spec:
+        own_fields += _serialize_package_address(tick, row, json.loads(spec).get("glob", {}))
     if claim and row.kind == TaskKind.JOB:
         own_fields += _serialize_package_address(tick, row, json.loads(spec))
         if row.wait_state.input_digest is not None and row.parse_spec()["data"]["cache"]["inputs"] != "fast":
