@@ -3,7 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from random import Random, SystemRandom
+from typing import TypeVar
+
+from warrener.core.errors import StorageUnavailableError
+
+T = TypeVar("T")
+_MAX_STORAGE_DELAY_S = 15.0
 
 
 def compute_backoff_s(tries: int, rng: Random, *, initial_s: float, max_s: float) -> float:
@@ -33,3 +40,26 @@ class Backoff:
         self._tries += 1
         await asyncio.sleep(compute_backoff_s(self._tries, self._rng, initial_s=self._initial_s, max_s=self._max_s))
         self._last_wait_ended_s = loop.time()
+
+
+async def retry_while_unavailable(
+    request: Callable[[], Awaitable[T]],
+    report_wait: Callable[[str], None],
+    errors: tuple[type[Exception], ...] = (StorageUnavailableError,),
+) -> T:
+    """Repeat a request to an object store until it raises none of `errors`.
+
+    `report_wait` receives the reason, and finally an empty string.
+    """
+    backoff, has_waited = Backoff(initial_s=1.0, max_s=_MAX_STORAGE_DELAY_S), False
+    try:
+        while True:
+            try:
+                return await request()
+            except errors as error:
+                has_waited = True
+                report_wait(f"waiting for storage: {error}")
+                await backoff.wait()
+    finally:
+        if has_waited:
+            report_wait("")

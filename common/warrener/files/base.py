@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.files.directory_store import DirectoryStore, StoredContent
@@ -19,7 +21,12 @@ WaitReporter = Callable[[str], None]
 ProgressReporter = Callable[[int], None]
 """Receives the number of bytes that have been transferred since its last call."""
 
-wait_reporter: ContextVar[WaitReporter] = ContextVar("wait_reporter", default=lambda _: None)
+
+def ignore_wait(_reason: str) -> None:
+    """Stand for the `WaitReporter` of a caller that has nobody to tell."""
+
+
+wait_reporter: ContextVar[WaitReporter] = ContextVar("wait_reporter", default=ignore_wait)
 """Tells users why a store or a host keeps the current asyncio task waiting. `SiteFiles.open` sets it."""
 
 
@@ -65,6 +72,38 @@ class ContentStore(Protocol):
     async def delete(self, keys: Collection[str]) -> None:
         """Delete contents, if they exist."""
         ...
+
+
+class Storage(AsyncCloseable, ABC):
+    """A location in an object store, which has a store for each project. The scheme of its URL selects the plug-in.
+
+    A request waits while the server is unreachable or full, or refuses the credentials. If the `wait_reporter` is
+    `ignore_wait`, nobody would learn of that, so it raises `OSError` as for any other problem.
+
+    Args:
+        url: The location, which is also the name of its stores.
+        is_optional: Whether only a manifest names the location, and no setting. If the credentials are refused or
+            the bucket does not exist, its contents then count as missing.
+    """
+
+    def __init__(self, url: str, *, is_optional: bool = False) -> None:
+        self.url, self.is_optional = url, is_optional
+
+    @abstractmethod
+    def get_store(self, project: str) -> ContentStore:
+        """Return the store of a project."""
+
+    @abstractmethod
+    async def list_projects(self) -> Sequence[str]:
+        """Return the projects whose stores have any content."""
+
+    @abstractmethod
+    async def read(self, name: str) -> bytes | None:
+        """Return the small object with a relative path, or None if it does not exist."""
+
+    @abstractmethod
+    async def write(self, name: str, content: bytes) -> None:
+        """Create or replace a small object outside the stores."""
 
 
 class AbsoluteInputs(NamedTuple):

@@ -16,7 +16,15 @@ from typing import TYPE_CHECKING
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
-from warrener.files.base import ContentStore, MissingContentError, ProgressReporter, WaitReporter, wait_reporter
+from warrener.files.base import (
+    ContentStore,
+    MissingContentError,
+    ProgressReporter,
+    Storage,
+    WaitReporter,
+    ignore_wait,
+    wait_reporter,
+)
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
 from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, overlay
@@ -84,7 +92,7 @@ class SiteFiles:
         site: The worker's site.
         open_store: Returns a project's store by its name, or None if this worker cannot reach it. The stores of the
             site's job hosts need no such function.
-        home: The name of the store in which runs keep their files, unless that is the site's directory.
+        storage: Where runs keep their files, unless that is the site's directory.
         other_sites: The sites whose runs may have jobs on this worker.
     """
 
@@ -92,10 +100,10 @@ class SiteFiles:
         self,
         site: SiteLayout,
         open_store: Callable[[str, str], ContentStore | None] = lambda *_: None,
-        home: str = "",
+        storage: Storage | None = None,
         other_sites: OtherSites | None = None,
     ) -> None:
-        self.site, self._open_store, self.home = site, open_store, home
+        self.site, self._open_store, self.storage = site, open_store, storage
         self.other_sites = other_sites
         self.manifests: dict[tuple[str, str], Manifest] = {}
         """The manifests that were read recently, by project and digest."""
@@ -106,7 +114,7 @@ class SiteFiles:
         return self._open_store(project, name) or open_relayed_store(self.site, project, name)
 
     def open(
-        self, project: str, report_wait: WaitReporter = lambda _: None, *, run_site: RunSite | None = None
+        self, project: str, report_wait: WaitReporter = ignore_wait, *, run_site: RunSite | None = None
     ) -> RunFiles:
         """Return the files of a project's runs. `run_site` is the site of a run, if that is not the worker's.
 
@@ -114,8 +122,8 @@ class SiteFiles:
             TaskFailedError: If this worker cannot reach the run's home store.
         """
         wait_reporter.set(report_wait)
-        if self.home or run_site is None:
-            home = self.open_store(project, self.home) if self.home else None
+        if self.storage or run_site is None:
+            home = self.storage.get_store(project) if self.storage else None
             return RunFiles(self, project, home, report_wait)
         if self.other_sites is None or (home := self.other_sites.open_store(project, run_site)) is None:
             raise TaskFailedError(

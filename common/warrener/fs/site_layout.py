@@ -21,8 +21,6 @@
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
 <root>/remote/<store>/                the requests for the files on a job host; see `warrener.files.relay`
 <root>/remote-runs/<target>           the runs on a target or in storage that cleanup has recognized as its own
-<root>/checkouts/<run>-<n>-<attempt>/  an attempt's copy of the files of a run that is kept in `storage`
-<root>/blobs/                         the cache of the contents of those files
 <root>/site-id                        a unique ID of this directory, independent of the site's name
 <root>/spool/<worker>/                reports that have not been acknowledged yet
 """
@@ -46,7 +44,7 @@ class SiteLayout:
     name: str
     root: Path
     storage: str = ""
-    """The URL at which runs keep their files instead of `runs_dir`. The directories may then be private to a host."""
+    """The URL at which runs keep their files instead of `stores_dir`. The directories may then be private to a host."""
 
     def get_run_dir(self, run: RunId, project: str = DEFAULT_PROJECT) -> Path:
         return self.runs_dir / run if project == DEFAULT_PROJECT else self.runs_dir / project / run
@@ -74,14 +72,6 @@ class SiteLayout:
 
     def get_input_list(self, ref: AttemptRef) -> Path:
         return self.get_attempt_work_dir(ref) / "inputs"
-
-    @property
-    def checkouts_dir(self) -> Path:
-        return self.root / "checkouts"
-
-    @property
-    def blobs_dir(self) -> Path:
-        return self.root / "blobs"
 
     @property
     def outputs_dir(self) -> Path:

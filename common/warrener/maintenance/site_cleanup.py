@@ -65,10 +65,7 @@ def list_run_entries(site: SiteLayout) -> dict[RunId, list[DirectoryEntry]]:
     directories = [
         (directory, _RUN_PATTERN) for directory in (*list_project_dirs(site), site.replaced_dir, site.failed_dir)
     ]
-    directories += [
-        (directory, _ATTEMPT_PATTERN)
-        for directory in (site.attempts_dir, site.outputs_dir, site.work_dir, site.checkouts_dir)
-    ]
+    directories += [(directory, _ATTEMPT_PATTERN) for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
     for directory, pattern in directories:
         for run, name in _iter_matching_names(directory, pattern):
             found.setdefault(RunId(run), []).append((directory, name))
@@ -329,7 +326,6 @@ class LocalSiteCleaner:
             site.outputs_dir,
             site.input_cache_dir,
             site.work_dir,
-            site.checkouts_dir,
             site.replaced_dir,
             site.failed_dir,
         )

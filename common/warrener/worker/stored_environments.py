@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,8 +21,8 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
+from warrener.files.base import Storage, wait_reporter
 from warrener.fs.threads import run_in_thread
-from warrener.storage.base import Storage, retry_while_unavailable
 from warrener.targets.provider import TargetProvider
 from warrener.worker.environment_executor import EnvironmentTaskExecutor, report_wait
 from warrener.worker.executor import AssignedAttempt
@@ -46,11 +48,11 @@ class StoredEnvironments:
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         output = await self._executor.execute(assignment)
-        key = _get_key(EnvironmentTaskOutput.model_validate(output))
+        key = _get_key(assignment.dispatch.project, EnvironmentTaskOutput.model_validate(output))
         request = {**assignment.dispatch.body, "pinned": output.get("packages", [])}
         request.pop("pinned_digest", None)
-        create = partial(self._storage.create, assignment.dispatch.run, key, dump_json(request).encode())
-        await retry_while_unavailable(create, partial(report_wait, assignment))
+        with _use_storage(assignment):
+            await self._storage.write(key, dump_json(request).encode())
         return output
 
     async def use_own_copy(self, assignment: AssignedAttempt, original: EnvironmentTaskOutput) -> None:
@@ -59,11 +61,12 @@ class StoredEnvironments:
         Raises:
             TaskFailedError: If the copy cannot be built, or has other packages.
         """
-        dispatch, key = assignment.dispatch, _get_key(original)
+        dispatch, key = assignment.dispatch, _get_key(assignment.dispatch.project, original)
         copy = self._copies.get((dispatch.run, key))
         if copy is None or not await run_in_thread(Path(copy["path"], copy["details"]["stamp"]).exists):
-            read = partial(self._storage.read, dispatch.run, key)
-            if (request := await retry_while_unavailable(read, partial(report_wait, assignment))) is None:
+            with _use_storage(assignment):
+                request = await self._storage.read(key)
+            if request is None:
                 return  # The job reports that its environment is missing, and the scheduler repeats the env task.
             copy = self._copies[dispatch.run, key] = await self._build(assignment, json.loads(request), original.digest)
         assignment.dispatch = dispatch.model_copy(update={"body": {**dispatch.body, "environment": copy}})
@@ -87,5 +90,15 @@ class StoredEnvironments:
         return copy
 
 
-def _get_key(environment: EnvironmentTaskOutput) -> str:
-    return f"environments/{hashlib.sha256(ascii((environment.path, environment.digest)).encode()).hexdigest()}"
+def _get_key(project: str, environment: EnvironmentTaskOutput) -> str:
+    digest = hashlib.sha256(ascii((environment.path, environment.digest)).encode()).hexdigest()
+    return f"environments/{project}/{digest}"
+
+
+@contextmanager
+def _use_storage(assignment: AssignedAttempt) -> Iterator[None]:
+    wait_reporter.set(partial(report_wait, assignment))
+    try:
+        yield
+    except OSError as error:
+        raise TaskFailedError(FailureCause.STAGE, f"cannot share the environment's packages: {error}") from error

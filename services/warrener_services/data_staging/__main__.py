@@ -8,12 +8,10 @@ if __name__ == "__main__":
     begin_service_imports()
 
 import sys
-from functools import partial
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.files.factory import open_site_files
-from warrener.maintenance.storage_cleanup import open_storage_cleaner
 from warrener.runtime.service import run_service
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker
@@ -26,9 +24,8 @@ async def run(
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     async with TransferRegistry(settings) as transfers, open_site_files(settings, get_site(settings)) as stores:
         transfers.load("file")  # This reports mistakes in WARRENER_STAGE_ROOTS at startup.
-        open_cleaner = partial(open_storage_cleaner, settings) if settings.storage else None
         executor = StageExecutor(transfers, stores, settings.gateway_url)
-        await run_worker(settings, broker, executor, slot_group=slot_group, open_cleaner=open_cleaner)
+        await run_worker(settings, broker, executor, slot_group=slot_group)
 
 
 if __name__ == "__main__":

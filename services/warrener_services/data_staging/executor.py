@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
+from warrener.core.backoff import retry_while_unavailable
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
@@ -37,7 +38,6 @@ from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError
-from warrener.storage.base import retry_while_unavailable
 from warrener.transfers.base import (
     DirectoryCapableTransfer,
     Transfer,

@@ -7,6 +7,7 @@ import os
 from functools import partial
 from pathlib import Path
 
+from warrener.core.backoff import retry_while_unavailable
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.validation_messages import format_name
@@ -14,7 +15,6 @@ from warrener.files.base import MissingContentError, WaitReporter
 from warrener.files.manifest import FileView
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.storage.base import retry_while_unavailable
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items

@@ -11,11 +11,11 @@ import sys
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
+from warrener.files.factory import open_site_files
 from warrener.runtime.service import run_service
-from warrener.storage.factory import open_stored_runs
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import TaskExecutor
-from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker
 from warrener.worker.targets import create_provider, get_served_targets
 
 
@@ -23,12 +23,12 @@ async def run(
     settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
 ) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
-    async with create_provider(settings) as provider, open_stored_runs(settings) as runs:
+    async with create_provider(settings) as provider, open_site_files(settings, get_site(settings)) as stores:
         executor: TaskExecutor = EnvironmentTaskExecutor(provider)
-        if runs is not None:
+        if stores.storage is not None:
             from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
 
-            executor = StoredEnvironments(provider, runs.storage) if builds_on_own_disk(provider) else executor
+            executor = StoredEnvironments(provider, stores.storage) if builds_on_own_disk(provider) else executor
         await run_worker(settings, broker, executor, apps=get_served_targets(settings), slot_group=slot_group)
 
 

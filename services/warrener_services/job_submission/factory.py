@@ -63,6 +63,11 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
         host = await stack.enter_async_context(open_remote_host(provider, target, stores))
         host = host or stack.enter_context(closing(LocalJobHost(site, access, settings.host)))
         code_fetcher = CodePackageFetcher(site.packages_dir, settings.gateway_url)
+        environments = None
+        if stores.storage is not None:
+            from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
+
+            environments = StoredEnvironments(provider, stores.storage) if builds_on_own_disk(provider) else None
         executor = JobExecutor(
             target,
             settings.secrets_dir,
@@ -70,6 +75,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             worker=provider.worker,
             files=JobFiles(host, stores, access, code_fetcher, url_inputs, default_image=provider.default_image),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
+            environments=environments,
             remote_python=settings.target_python,
             inherit_env=settings.inherit_env,
             default_image=provider.default_image,

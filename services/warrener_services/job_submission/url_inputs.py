@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from warrener.config.settings import SiteSettings
+from warrener.core.backoff import retry_while_unavailable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -30,7 +31,6 @@ from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, PathPatterns
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.storage.base import retry_while_unavailable
 from warrener.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer
 from warrener.transfers.confined_paths import ConfinedPath
 from warrener.transfers.receiver import receive_file

@@ -56,7 +56,6 @@ MaxSizeOption = Annotated[
 ]
 DryRunOption = Annotated[bool, typer.Option("--dry-run", help="List what would be deleted, without deleting it.")]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
-StorageOption = Annotated[bool, typer.Option("--storage", help="Clean the bucket in WARRENER_STORAGE instead.")]
 
 
 @command(_EPILOG)
@@ -65,7 +64,6 @@ def clean(
     older_than: OlderThanOption = None,
     keep_free: KeepFreeOption = None,
     max_size: MaxSizeOption = None,
-    storage: StorageOption = False,
     dry_run: DryRunOption = False,
     as_json: JsonOption = False,
     yes: YesOption = False,
@@ -77,7 +75,7 @@ def clean(
     clean_site(
         read_settings(Settings),
         retention,
-        place="storage" if storage else "host",
+        place="host",
         dry_run=dry_run,
         as_json=as_json,
         yes=yes,
@@ -88,7 +86,7 @@ def clean_site(
     settings: Settings,
     retention: SiteCleanupPolicy,
     *,
-    place: Literal["host", "target", "storage"],
+    place: Literal["host", "target"],
     dry_run: bool,
     as_json: bool,
     yes: bool,
@@ -105,9 +103,7 @@ def clean_site(
     provider = create_provider(settings) if place == "target" else None
     remote = provider if provider is not None and provider.is_remote else None
     where = settings.target if remote else str(settings.site_dir)
-    if place == "storage" and not (where := settings.storage):
-        raise InvalidRequestError("there is no storage to clean; set WARRENER_STORAGE as on the workers")
-    with _open_cleaner(settings, remote, is_storage=place == "storage", dry_run=dry_run) as cleaner:
+    with _open_cleaner(settings, remote, dry_run=dry_run) as cleaner:
         if cleaner is None:
             verb = "Would delete" if dry_run else "Deleted"
             text = f"{verb} any files in {settings.storage} whose runs `warrener admin clean` has removed."
@@ -124,7 +120,7 @@ def clean_site(
                 )
             candidates = select_removals(found, retention, free_bytes)
             if not as_json:
-                _print_candidates(candidates, where, "" if place == "storage" else format_size(free_bytes))
+                _print_candidates(candidates, where, format_size(free_bytes))
             if candidates and not (dry_run or yes):
                 typer.confirm("Delete these permanently?", abort=True)
             done = CleanupResult() if dry_run else cleaner.remove(candidates)
@@ -143,10 +139,8 @@ def clean_site(
 
 
 @contextmanager
-def _open_cleaner(
-    settings: Settings, remote: TargetProvider | None, *, is_storage: bool, dry_run: bool
-) -> Iterator[Cleaner | None]:
-    """Yield the object that deletes old run directories: in storage, on the `remote` target, or on this host.
+def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run: bool) -> Iterator[Cleaner | None]:
+    """Yield the object that deletes old run directories: on the `remote` target, or on this host.
 
     It is `None` for a target that has no directories, but only the files of remote links.
     """
@@ -154,27 +148,19 @@ def _open_cleaner(
 
     from warrener.fs.site_layout import SiteLayout
     from warrener.maintenance.site_cleanup import LocalSiteCleaner
-    from warrener.maintenance.storage_cleanup import open_storage_cleaner
 
     with open_client() as client:
 
         def get_statuses(runs: Collection[RunId]) -> Mapping[RunId, RunCompletionStatus]:
             return {completion.run: completion for completion in client.list_run_completions(list(runs))}
 
-        if remote is None and not is_storage:
+        if remote is None:
             site = SiteLayout(settings.site, settings.site_dir)
             yield LocalSiteCleaner(site, get_statuses, on_file=_create_progress_callback())
             return
         with asyncio.Runner() as runner:
             wait, stack = runner.get_loop().run_until_complete, AsyncExitStack()
             try:
-                if remote is None:
-                    yield wait(
-                        stack.enter_async_context(
-                            open_storage_cleaner(settings, get_statuses, wait, collect=not dry_run)
-                        )
-                    )
-                    return
                 stack.push_async_callback(remote.close)
                 cleaner = wait(stack.enter_async_context(remote.open_cleaner(get_statuses, wait)))
                 if cleaner is None and not remote.storage_url:
