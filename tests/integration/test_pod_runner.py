@@ -12,7 +12,7 @@ import pytest
 from tests.support.kubernetes import build_config, close_providers, evict_pod, make_target
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
 from tests.support.waiting import wait_until
-from warrener.targets.base import ContainerMount, Job, JobContainer, JobHandle, JobLost, Target
+from warrener.targets.base import Job, JobHandle, JobLost, Target
 from warrener_plugins.kubernetes import protocol
 from warrener_plugins.testing.targets import is_running, output_contains, read_output, shell, start_job, wait_for_end
 
@@ -77,15 +77,3 @@ async def test_runner_image_of_another_version_is_rejected(start, runner_image: 
     ended = await wait_for_end(*await start("true"))
     assert ended.stop_reason == "rejected"
     assert f"{runner_image} has {actual}, but the worker is Warrener 99" in ended.error
-
-
-async def test_link_that_appears_while_a_pod_is_queued_does_not_expose_the_volume(start, tmp_path: Path) -> None:
-    (tmp_path / "key").write_text("canary")
-    values = tmp_path / "run/.values"
-    mounts = [ContainerMount(str(values), str(values), is_writable=True)]
-    container = JobContainer("", "", mounts=mounts, run_dir=str(values.parent))
-    target, job = await start(f"cat {values}/key; echo ran", directory=tmp_path / "private", container=container)
-    values.rmdir()  # Any job that works in the run directory can do this.
-    values.symlink_to("..")
-    await wait_for_end(target, job)
-    assert (await read_output(target, job))["stdout"] == "ran\n"

@@ -5,11 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.core.errors import TaskFailedError
 from warrener.targets.base import ContainerMount, Job, JobContainer
 from warrener_plugins.kubernetes.pod_runner import STREAMS, PodLogWriter, format_log_line
 from warrener_plugins.kubernetes.protocol import parse_log_line, parse_report
@@ -63,10 +61,3 @@ def test_many_inputs_share_a_mount_unless_it_would_expose_the_site(tmp_path: Pat
         path.touch()
     assert list_mounts(tmp_path, *paths[:2]) == {"run": False, "top": True, "data/0": True}
     assert list_mounts(tmp_path, *paths) == {"run": False, "top": True, "data": True}
-
-
-def test_mount_does_not_follow_a_link_that_an_earlier_job_left(tmp_path: Path) -> None:
-    (tmp_path / "run").mkdir()
-    (tmp_path / "run/.values").symlink_to(tmp_path)
-    with pytest.raises(TaskFailedError, match="leads out of the run directory"):
-        list_mounts(tmp_path, tmp_path / "run/.values")

@@ -14,7 +14,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.targets.base import Job
 from warrener_plugins.kubernetes.config import KubernetesConfig
-from warrener_plugins.kubernetes.pod_staging import CREDENTIALS_PREFIX
+from warrener_plugins.kubernetes.pod_files import CREDENTIALS_PREFIX
 from warrener_plugins.kubernetes.protocol import build_pod_spec, get_memory_overhead_bytes
 
 Manifest = dict[str, Any]

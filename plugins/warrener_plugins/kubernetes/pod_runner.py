@@ -25,7 +25,7 @@ from warrener.targets.redaction import SecretRedactor, StreamRedactor
 # pathlib is slow to import.
 # ruff: noqa: PTH103, PTH104, PTH118, PTH120, PTH123, PTH208
 
-STAGING_MODULE: Final = "warrener_plugins.kubernetes.pod_staging"
+STAGING_MODULE: Final = "warrener_plugins.kubernetes.pod_files"
 TERMINATED: Final = "terminated"
 """The stop reason after SIGTERM. Only the worker knows whether it has asked for that."""
 STAGING_FAILED: Final = "staging"
@@ -131,6 +131,7 @@ class PodJobRunner(runner.JobRunner):
         self._recorder = self._log
         self._stop_poll_interval_s = _PROGRESS_INTERVAL_S
         self._progress, self._progress_count = "", 0
+        self._files_key = ""
         self._usage.include_container()
 
     @property
@@ -146,7 +147,12 @@ class PodJobRunner(runner.JobRunner):
             self._log.close()
             self._report_progress()
             if self._stop_reason != TERMINATED:
-                self._stage("stage_out", succeeded=self.has_succeeded)
+                is_unknown = len(self._parts) > 1  # A `before` or `after` command may change the outcome.
+                outcomes = {
+                    "may_have_succeeded": self.has_succeeded or is_unknown,
+                    "may_have_failed": not self.has_succeeded or is_unknown,
+                }
+                self._stage("stage_out", **outcomes)
         return self._build_message()
 
     def _prepare_directory(self) -> bool:
@@ -177,7 +183,8 @@ class PodJobRunner(runner.JobRunner):
             code = 1
             try:
                 signal.set_wakeup_fd(-1)
-                getattr(import_module(STAGING_MODULE), function)(self._job["staging"], **arguments)
+                key = getattr(import_module(STAGING_MODULE), function)(self._job["staging"], **arguments)
+                os.write(writing, key.encode())
                 code = 0
             except Exception as error:  # noqa: BLE001 - the parent reports it
                 if getattr(error, "is_permanent", False) or getattr(error, "cause", None) == "rejected":
@@ -192,13 +199,15 @@ class PodJobRunner(runner.JobRunner):
             runner.send_signal(child, signal.SIGKILL)
         code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
         with open(reading, errors="replace") as pipe:
-            problem = pipe.read() or "the transfer was killed; the Pod may need more memory"
+            text = pipe.read()
         if code == 0:
+            self._files_key = text
             return True
         if _is_terminating():
             self._stop_reason = TERMINATED
         else:
             self._stop_reason = "rejected" if code == FAILED_EXIT_CODE else STAGING_FAILED
+            problem = text or "the transfer was killed; the Pod may need more memory"
             self._error = f"the Pod cannot transfer the job's files: {problem}"
         return False
 
@@ -256,7 +265,7 @@ class PodJobRunner(runner.JobRunner):
         for step in report.get("parts", ()):
             step[2] = self._shorten(step[2], _MAX_SHORT_TEXT_BYTES)
         report["progress"] = self._shorten(self._progress, _MAX_SHORT_TEXT_BYTES)
-        report["output_bytes"] = self._log.output_bytes
+        report["output_bytes"], report["files"] = self._log.output_bytes, self._files_key
         try:
             result = self._read_result()
         except FileNotFoundError:

@@ -5,7 +5,7 @@
 interpreter, C library or shell. The job and its secrets come from a Secret that belongs to the attempt.
 
 **Files.** With a shared volume, `volume.py` adds mounts. Otherwise the job's directory is below `SCRATCH_DIR`, and the
-runner calls `stage_in` and `stage_out` of `pod_staging.py` before and after the job's steps.
+runner calls `stage_in` and `stage_out` of `pod_files.py` before and after the job's steps.
 
 **Output.** Only the runner can write to the container's log. Each line is a `LogRecord`, whose offset lets the worker
 drop what it has read before, and count what a rotation has removed. Secrets are already redacted, because many
@@ -37,7 +37,7 @@ from warrener.targets.attempt_dir import encode_records, encode_spec, parse_exit
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobFinished, JobLost
 from warrener_plugins.kubernetes import pod_runner
 
-PROTOCOL_VERSION: Final = 1
+PROTOCOL_VERSION: Final = 2
 """Increase this with every incompatible change between two releases."""
 SETUP_CONTAINER: Final = "setup"
 TASK_CONTAINER: Final = "task"
@@ -84,7 +84,7 @@ def build_secret_data(job: Job, staging: Json = None) -> dict[str, bytes]:
 
     Args:
         job: The job to run.
-        staging: The argument for the functions of `pod_staging.py`, or `None` if no files are transferred.
+        staging: The argument for the functions of `pod_files.py`, or `None` if no files are transferred.
 
     Raises:
         TaskFailedError: If the job has an invalid inline file or a NUL character, or is too large for a Secret.
@@ -203,6 +203,7 @@ class PodReport(NamedTuple):
         result: The job's result, if it has a small one.
         result_crc: The CRC-32 of a result that is in the log instead.
         result_error: Why the result file could not be read.
+        files_key: The result of `stage_out`.
     """
 
     ended: JobFinished
@@ -211,6 +212,7 @@ class PodReport(NamedTuple):
     result: bytes | None
     result_crc: int | None
     result_error: str | None
+    files_key: str = ""
 
     @property
     def is_terminated(self) -> bool:
@@ -255,6 +257,7 @@ def parse_report(exit_code: int, message: str) -> PodReport | None:
             return None
         result = report["result"].encode("latin-1") if "result" in report else None
         crc, error = report.get("result_crc"), report.get("result_error")
-        return PodReport(ended, str(report["progress"]), (stdout_bytes, stderr_bytes), result, crc, error)
+        sizes, files_key = (stdout_bytes, stderr_bytes), str(report.get("files", ""))
+        return PodReport(ended, str(report["progress"]), sizes, result, crc, error, files_key)
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError):
         return None

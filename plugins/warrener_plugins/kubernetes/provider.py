@@ -5,8 +5,9 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Mapping, Sequence
-from functools import cached_property
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import cached_property, partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -15,19 +16,20 @@ from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import AttemptRef, WorkerName
-from warrener.fs.job_files import WaitReporter
+from warrener.files.base import JobHost, WaitReporter
+from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.provider import ResolvedImage, TargetProvider
-from warrener.worker.host.site_inventory import get_site_dir_id
+from warrener.worker.host.site_inventory import get_site_dir_id, get_site_fingerprint
 from warrener_plugins.kubernetes.config import KubernetesConfig, PodConfig
 from warrener_plugins.kubernetes.protocol import SCRATCH_DIR
 
 if TYPE_CHECKING:
     from warrener_plugins.kubernetes.api import KubernetesApi
-    from warrener_plugins.kubernetes.file_store import StagingTarget
     from warrener_plugins.kubernetes.target import KubernetesTarget
+    from warrener_plugins.s3.storage import S3Storage
 
 _DEFAULT_SLOTS: Final = 100
 
@@ -66,7 +68,11 @@ class KubernetesTargetProvider(TargetProvider):
         self.is_remote = self.config.volume is None
         if self.is_remote:
             self.site = SiteLayout(settings.site, Path(SCRATCH_DIR, "site"))
-            self.storage_url = settings.storage
+            if not settings.storage:
+                raise InvalidSettingsError(
+                    "the target kubernetes has no way to transfer files; "
+                    'set `storage = "s3://BUCKET/PREFIX"`, or a shared `volume` in `target_config`'
+                )
 
     @cached_property
     def api(self) -> KubernetesApi:
@@ -85,14 +91,12 @@ class KubernetesTargetProvider(TargetProvider):
         return target
 
     @cached_property
-    def _staging_target(self) -> StagingTarget:
-        from warrener_plugins.kubernetes.file_store import StagingTarget
+    def _storage(self) -> S3Storage:
+        from warrener_plugins.s3.storage import S3Storage
 
-        target = StagingTarget(
-            self.target, self.config, storage=self.settings.storage, owner=self._owner, work_dir=self.site.work_dir
-        )
-        target.on_outage = lambda text: setattr(self, "connection_error", text)
-        return target
+        # People may share a profile, but the collector of a single user's server knows only that server's runs.
+        own_url = f"{self.settings.storage}/sites/{get_site_fingerprint(self.settings.site_dir)}"
+        return S3Storage(self.settings.run_storage or own_url)
 
     @cached_property
     def _owner(self) -> str:
@@ -102,7 +106,21 @@ class KubernetesTargetProvider(TargetProvider):
         return hashlib.sha256(f"{site_id} {self.worker}".encode()).hexdigest()[:12]
 
     async def create_target(self) -> Target:
-        return self._staging_target if self.is_remote else self.target
+        return self.target
+
+    @asynccontextmanager
+    async def open_job_host(self, target: Target, stores: SiteFiles) -> AsyncIterator[JobHost | None]:
+        from warrener_plugins.kubernetes.job_host import PodHost
+
+        del target
+        host = None
+        if self.is_remote:
+            host = PodHost(
+                self._storage, self.config, site=self.site, worker_site=stores.site, worker_host=self.settings.host,
+                get_report_key=self.target.get_files_key, report_wait=partial(setattr, self, "connection_error"),
+            )  # fmt: skip
+            self.target.get_staging_config = host.get_staging_config
+        yield host
 
     def get_failover_store(self, target: Target) -> FailoverStore:
         del target
@@ -111,8 +129,8 @@ class KubernetesTargetProvider(TargetProvider):
     async def close(self) -> None:
         if "target" in vars(self):
             await self.target.close()
-        if "_staging_target" in vars(self):
-            await self._staging_target.close()
+        if "_storage" in vars(self):
+            await self._storage.close()
         if "api" in vars(self):
             await self.api.close()
 
@@ -135,9 +153,10 @@ class KubernetesTargetProvider(TargetProvider):
 
     async def check(self) -> Sequence[DoctorFinding]:
         from warrener_plugins.kubernetes.checks import check_cluster
+        from warrener_plugins.kubernetes.job_host import check_storage
 
         findings = await check_cluster(self.api, self.target, self.config, self.settings.site_dir)
-        return [*findings, await self._staging_target.check()] if self.is_remote else findings
+        return [*findings, await check_storage(self._storage, self.config)] if self.is_remote else findings
 
     async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
         from warrener_plugins.kubernetes.checks import check_options

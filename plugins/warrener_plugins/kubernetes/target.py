@@ -15,7 +15,7 @@ import asyncio
 import re
 import zlib
 from base64 import b64decode
-from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
@@ -51,6 +51,7 @@ from warrener_plugins.kubernetes.monitor import JobMonitor, MonitorContext
 from warrener_plugins.kubernetes.protocol import build_secret_data
 from warrener_plugins.kubernetes.volume import attach_volume
 from warrener_plugins.kubernetes.watch import ObjectWatch, WarningEvents
+from warrener_plugins.s3.client import S3AccessError, S3UnavailableError
 
 log = structlog.get_logger(__name__)
 
@@ -108,6 +109,8 @@ class KubernetesTarget:
         self._probe_error = ""
         self.on_listing_error: Callable[[str], None] = lambda _: None
         """Receives the reason why `list_jobs` is waiting, and an empty string when it has finished."""
+        self.get_staging_config: Callable[[AttemptRef, Job], Awaitable[Json]] | None = None
+        """Returns the `staging` of `build_secret_data`, if Pods get their files from a bucket."""
 
     def build_manifest(self, ref: AttemptRef, job: Job, *, has_staging: bool = False) -> Manifest:
         """Return an attempt's Job without the shared volume. Raise `TaskFailedError` if there can be no such Job."""
@@ -120,12 +123,13 @@ class KubernetesTarget:
             self._owner, ref, job, config, orphan_after_s=self._lease_dir.orphan_after_s, has_staging=has_staging
         )
 
-    async def start(
-        self, ref: AttemptRef, job: Job, *, metadata: str, staging: Json = None
-    ) -> JobHandle | JobPostponed:
-        """Start a job as `Target.start` does. `staging` is passed to `build_secret_data`."""
+    async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
         if self._started.get(ref) is not None:  # If its Job has been deleted since then, it must not run again.
             return JobHandle(ref, metadata)
+        try:
+            staging = None if self.get_staging_config is None else await self.get_staging_config(ref, job)
+        except (S3UnavailableError, S3AccessError) as error:
+            return TargetUnreachable(str(error), _RETRY_S)
         data = build_secret_data(job, staging) | {_METADATA_KEY: zlib.compress(metadata.encode())}
         manifest = self.build_manifest(ref, job, has_staging=staging is not None)
         if (volume := self._config.volume) is not None:
@@ -215,6 +219,11 @@ class KubernetesTarget:
 
     def open_output(self, job: JobHandle) -> JobOutputReader:
         return PodOutputReader(self._get_monitor(job.ref).log)
+
+    def get_files_key(self, ref: AttemptRef) -> str:
+        """Return the `PodReport.files_key` of a job that has ended, or nothing if it has left no report."""
+        found = self._monitors.get(manifests.get_job_name(self._owner, ref))
+        return found[0].log.report.files_key if found and found[0].log.report else ""
 
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
         self._get_monitor(job.ref).stop(reason)

@@ -2,9 +2,6 @@
 
 The Pod gets the same mounts as a local container, at the paths that they have for the worker. It never gets the whole
 volume, which may also hold other runs and Warrener's own keys.
-
-The kubelet follows links within the volume when the container starts, which may be long after any check here. Other
-jobs can create links in the run directory, so a Pod that needs a path in that directory gets all of it.
 """
 
 from __future__ import annotations
@@ -53,9 +50,7 @@ def _list_mounts(job: Job) -> list[ContainerMount]:
     directory = str(Path(job.directory).absolute())
     mounts = [ContainerMount(directory, directory, is_writable=True), *(job.container.mounts if job.container else ())]
     run_dir = Path((job.container and job.container.run_dir) or directory).absolute()
-    mounts = sorted(
-        dict.fromkeys(_widen_to_run_dir(mount, run_dir) for mount in mounts), key=lambda mount: not mount.is_writable
-    )
+    mounts = sorted(dict.fromkeys(mounts), key=lambda mount: not mount.is_writable)
     wanted: dict[Path, ContainerMount] = {}
     for mount in mounts:
         path, source = Path(mount.path), Path(mount.source)
@@ -72,18 +67,6 @@ def _list_mounts(job: Job) -> list[ContainerMount]:
         if outer is None or not is_visible or outer.is_writable < mount.is_writable:
             needed[path] = mount
     return [*needed.values()]
-
-
-def _widen_to_run_dir(mount: ContainerMount, run_dir: Path) -> ContainerMount:
-    source, real_dir = Path(mount.source), run_dir.resolve()
-    for directory in (run_dir, real_dir):
-        if source.is_relative_to(directory):
-            if not source.resolve().is_relative_to(real_dir):
-                raise OSError(f"{source} is a link that leads out of the run directory")
-            if mount.is_writable:
-                source.mkdir(parents=True, exist_ok=True)
-            return mount._replace(path=str(directory), source=str(directory))
-    return mount
 
 
 def _build_mount(mount: ContainerMount, root: Path, number: int) -> dict[str, Any]:

@@ -334,17 +334,6 @@ class S3Client(AsyncCloseable):
                 return
             query["ContinuationToken"] = page["NextContinuationToken"]
 
-    async def list_own_objects(self, directory: str) -> list[S3Object]:
-        """List a small directory in which Warrener has chosen all the keys. This does not need botocore."""
-        found = await self._call("list", directory, lambda c, key: c.reader.list(key).collect_async())
-        root = f"s3://{split_url(directory)[0]}"
-        return [
-            S3Object(
-                f"{root}/{meta['path']}", meta["size"], int(meta["last_modified"].timestamp()), meta["e_tag"] or ""
-            )
-            for meta in found
-        ]
-
     async def read(self, source: S3Object, start: int = 0) -> AsyncGenerator[bytes]:
         """Yield an object's content from an offset. Raises `S3ConflictError` if the object has been replaced."""
 
