@@ -46,7 +46,6 @@ class Rig:
             site=SiteLayout("local", self.directory / "pod"),
             worker_site=SiteLayout("local", self.directory / "worker"),
             get_report_key=lambda _: self.report_key,
-            report_wait=lambda _: None,
         )
 
     async def upload(self, content: bytes) -> str:

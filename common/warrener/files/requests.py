@@ -149,7 +149,7 @@ class FileRequestHandler:
     def _update_view(self, request: RunFileRequest, manifest: Manifest, files: RunFiles) -> RunFileResponse:
         directory = self.stores.site.get_run_dir(RunId(request.run or "none"), request.project)
         absent = [entry for entry in update_run_directory(directory, manifest, files.local) if not entry.tag]
-        has_home = bool(self.stores.home or request.run_site)
+        has_home = bool(self.stores.storage or request.run_site)
         return RunFileResponse(
             local_path=str(directory.absolute()),
             remote=_summarize([entry for entry in absent if entry.store or has_home]),

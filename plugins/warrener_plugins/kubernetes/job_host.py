@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -25,7 +25,7 @@ from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
 from warrener.core.json_utils import Json
-from warrener.files.base import AbsoluteInputs, ContentStore, WaitReporter
+from warrener.files.base import AbsoluteInputs, ContentStore, ignore_wait, wait_reporter
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import KEY_PATTERN, Entry, Manifest, parse_entry
@@ -62,7 +62,6 @@ class PodHost:
         site: Warrener's directories in a Pod.
         worker_site: The worker's own directories.
         get_report_key: Returns what an ended Pod has named as the key of its report, or nothing.
-        report_wait: Receives the reason while requests wait for the bucket, and an empty string afterwards.
         worker_host: The name of the host that has `worker_site`.
     """
 
@@ -70,15 +69,15 @@ class PodHost:
 
     def __init__(
         self, storage: S3Storage, config: KubernetesConfig, *, site: SiteLayout, worker_site: SiteLayout,
-        get_report_key: Callable[[AttemptRef], str], report_wait: WaitReporter, worker_host: str = "",
+        get_report_key: Callable[[AttemptRef], str], worker_host: str = "",
     ) -> None:  # fmt: skip
         self.site, self._storage, self._config, self._worker_site = site, storage, config, worker_site
-        self._get_report_key, self._report_wait, self._worker_host = get_report_key, report_wait, worker_host
+        self._get_report_key, self._worker_host = get_report_key, worker_host
         self._report_keys: dict[AttemptRef, str] = {}
         """The reports that have been read, which `remove` deletes."""
 
     def get_store(self, project: str) -> ContentStore:
-        return self._storage.get_store(project, self._report_wait)
+        return self._storage.get_store(project)
 
     async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
         del project
@@ -144,10 +143,11 @@ class PodHost:
         return report.outputs._replace(entries=entries, changed=(), context=record.context)
 
     async def keep_failed(self, ref: AttemptRef, project: str, tails: Collection[str]) -> FailedOutputs:
-        """Download the smallest files of a failed job, and keep them on the worker's host. This does not wait."""
-        store, local = self._storage.get_store(project), self._get_exchange_store(ref)
-        report = await self._read_report(ref, store, await run_in_thread(self._read_record, ref))
-        missing = await store.get({entry.key for entry in report.kept}, local, lambda _: None)
+        """Download the smallest files of a failed job, and keep them on the worker's host."""
+        store, local = self.get_store(project), self._get_exchange_store(ref)
+        with _fail_during_outage():
+            report = await self._read_report(ref, store, await run_in_thread(self._read_record, ref))
+            missing = await store.get({entry.key for entry in report.kept}, local, lambda _: None)
 
         def keep() -> FailedOutputs:
             for entry in (entry for entry in report.kept if entry.key not in missing):
@@ -159,10 +159,11 @@ class PodHost:
         return failed._replace(written=report.written, linked=report.linked, host=self._worker_host)
 
     async def remove(self, ref: AttemptRef) -> None:
-        with suppress(OSError, TaskFailedError):  # The collector and the site cleanup remove anything that is left.
+        # The collector and the site cleanup remove anything that is left.
+        with suppress(OSError, TaskFailedError), _fail_during_outage():
             report_key = self._report_keys.pop(ref, "")
             record = await run_in_thread(self._read_record, ref)
-            await self._storage.get_store(record.project).delete([*filter(None, (record.plan, report_key))])
+            await self.get_store(record.project).delete([*filter(None, (record.plan, report_key))])
         with suppress(OSError):
             await run_in_thread(self._get_workspace(ref).remove)
 
@@ -195,6 +196,16 @@ class PodHost:
             return _Record(*json.loads((self._worker_site.get_attempt_work_dir(ref) / _RECORD_NAME).read_bytes()))
         except (OSError, ValueError, TypeError):
             raise TaskFailedError(FailureCause.LOST, "the attempt's directory on its worker was deleted") from None
+
+
+@contextmanager
+def _fail_during_outage() -> Iterator[None]:
+    """Keep requests that are not essential from waiting for the bucket."""
+    token = wait_reporter.set(ignore_wait)
+    try:
+        yield
+    finally:
+        wait_reporter.reset(token)
 
 
 def parse_report(data: bytes, plan: str) -> PodFilesReport:

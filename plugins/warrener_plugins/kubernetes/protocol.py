@@ -97,7 +97,7 @@ def build_secret_data(job: Job, staging: Json = None) -> dict[str, bytes]:
     env = job.env
     if job.container is not None:
         env = {**{name: value for name, value in env.items() if name.startswith("WARRENER_")}, **job.container.env}
-    plain = replace(job, env=env, container=None, resources=DEFAULT_RESOURCES, deletions_file="")
+    plain = replace(job, env=env, container=None, resources=DEFAULT_RESOURCES, input_list="")
     try:
         encode_records([*job.secrets.values()])
         spec = encode_spec(plain, Path(SCRATCH_DIR, "out/output.json"), ())

@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import cached_property, partial
+from functools import cached_property
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -117,7 +117,7 @@ class KubernetesTargetProvider(TargetProvider):
         if self.is_remote:
             host = PodHost(
                 self._storage, self.config, site=self.site, worker_site=stores.site, worker_host=self.settings.host,
-                get_report_key=self.target.get_files_key, report_wait=partial(setattr, self, "connection_error"),
+                get_report_key=self.target.get_files_key,
             )  # fmt: skip
             self.target.get_staging_config = host.get_staging_config
         yield host

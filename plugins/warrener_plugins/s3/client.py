@@ -16,7 +16,6 @@ import asyncio
 import hashlib
 import os
 import re
-import secrets
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
@@ -25,7 +24,7 @@ from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import unquote
 
 from warrener.core.closeable import AsyncCloseable
@@ -88,7 +87,7 @@ class S3ChecksumError(S3Error):
 
 
 class S3ConflictError(S3Error):
-    """The condition of a request does not hold: the object exists already, or has been replaced."""
+    """The object has been replaced during its download."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,8 +254,7 @@ class _BucketConnection:
 class S3Client(AsyncCloseable):
     """Reads and writes the objects of any bucket, with the AWS configuration of this process.
 
-    Without credentials, requests are anonymous. All methods raise `S3Error`, and may be called concurrently. Those that
-    use local files also raise `OSError`.
+    Without credentials, requests are anonymous. All methods raise `S3Error`, and may be called concurrently.
 
     Args:
         access: Replaces the AWS configuration. botocore is then needed only for listing.
@@ -358,30 +356,20 @@ class S3Client(AsyncCloseable):
                 task.cancel()
             await asyncio.gather(*pending, return_exceptions=True)
 
-    async def get(self, url: str) -> tuple[bytes, str]:
-        """Return the content and the ETag of a small object. Raises `S3NotFoundError` if there is none."""
+    async def get(self, url: str) -> bytes:
+        """Return the content of a small object. Raises `S3NotFoundError` if there is none."""
 
-        async def request(connection: _BucketConnection, key: str) -> tuple[bytes, str]:
-            result = await connection.reader.get_async(key)
-            etag = result.meta["e_tag"] or ""
-            return bytes(await result.bytes_async()), etag
+        async def request(connection: _BucketConnection, key: str) -> bytes:
+            return bytes(await (await connection.reader.get_async(key)).bytes_async())
 
         return await self._call("read", url, request)
 
-    async def put(self, url: str, content: bytes, *, if_absent: bool = False, if_match: str | None = None) -> str:
-        """Write a small object, optionally only if there is none or if it has a given ETag, and return its new ETag.
-
-        Raises:
-            S3ConflictError: If the condition does not hold. If a response was lost, this call's own write can be why.
-        """
-        mode: Any = "create" if if_absent else {"e_tag": if_match} if if_match else "overwrite"
+    async def put(self, url: str, content: bytes) -> None:
+        """Write a small object."""
         metadata = {_DIGEST_FIELD: hashlib.sha256(content).hexdigest()}
-        result = await self._call(
-            "write",
-            url,
-            lambda c, key: c.writer.put_async(key, content, mode=mode, attributes=metadata, use_multipart=False),
+        await self._call(
+            "write", url, lambda c, key: c.writer.put_async(key, content, attributes=metadata, use_multipart=False)
         )
-        return result["e_tag"] or ""
 
     async def delete(self, urls: Iterable[str]) -> None:
         """Delete objects. Those that do not exist are ignored."""
@@ -394,12 +382,6 @@ class S3Client(AsyncCloseable):
 
     async def _delete_keys(self, bucket: str, keys: list[str]) -> None:
         await self._call("delete", f"s3://{bucket}/{keys[0]}", lambda c, _: c.writer.delete_async(keys))
-
-    async def presign(self, method: Literal["GET", "PUT"], url: str, lifetime: timedelta) -> str:
-        """Return an HTTP URL that permits one kind of request without credentials. Treat it as a secret."""
-        import obstore
-
-        return await self._call("sign", url, lambda c, key: obstore.sign_async(c.reader, method, key, lifetime))
 
     async def upload(
         self, chunks: AsyncIterable[bytes], url: str, *, size_bytes: int | None = None, sha256: str | None = None
@@ -497,38 +479,6 @@ class S3Client(AsyncCloseable):
         if source_error is not None:
             raise source_error
         upload.result()
-
-    async def upload_file(self, file: Path | int, url: str, *, sha256: str | None = None) -> tuple[int, str]:
-        """Upload a file, given as a path or an open descriptor, as `upload` does. Its digest is always stored."""
-        descriptor = os.dup(file) if isinstance(file, int) else os.open(file, os.O_RDONLY)
-        try:
-            size_bytes = os.fstat(descriptor).st_size
-            if sha256 is None and size_bytes > PART_BYTES:
-                sha256 = await compute_digest(descriptor)
-            return await self.upload(_read_file(descriptor), url, size_bytes=size_bytes, sha256=sha256)
-        finally:
-            os.close(descriptor)
-
-    async def download_file(self, url: str, path: Path, *, sha256: str | None = None) -> tuple[int, str]:
-        """Download an object into an existing directory, and return its size in bytes and its digest.
-
-        The file appears only when it is complete and durable, and matches `sha256` or else the stored digest.
-        """
-        source, digest = await self.head(url), hashlib.sha256()
-        partial = path.with_name(f".{secrets.token_hex(8)}.part")
-        try:
-            with partial.open("xb") as file:
-                async with aclosing(self.read(source)) as chunks:
-                    async for chunk in chunks:
-                        await run_in_thread(digest.update, chunk)
-                        await run_in_thread(file.write, chunk)
-                _verify_digest("read", url, digest.hexdigest(), sha256 or source.sha256)
-                file.flush()
-                await run_in_thread(os.fsync, file.fileno())
-            partial.rename(path)
-        finally:
-            partial.unlink(missing_ok=True)
-        return source.size_bytes, digest.hexdigest()
 
     async def _call(
         self,
@@ -645,7 +595,7 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
     elif code == "NoSuchBucket":
         kind = S3MissingBucketError
         reason = f"{server} has no such bucket ({message}); create it, or check its name and AWS_ENDPOINT_URL"
-    elif isinstance(error, obstore.AlreadyExistsError | obstore.PreconditionError) or code == "InvalidRange":
+    elif isinstance(error, obstore.PreconditionError) or code == "InvalidRange":
         kind, reason = S3ConflictError, f"the object has been written in the meantime ({message}); try again"
     elif isinstance(error, FileNotFoundError) and code != "NoSuchUpload":
         kind, reason = S3NotFoundError, f"there is no such file ({message})"

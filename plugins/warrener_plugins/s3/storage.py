@@ -84,7 +84,7 @@ class S3Storage(Storage):
     async def read(self, name: str) -> bytes | None:
         async def read() -> bytes | None:
             with suppress(S3NotFoundError):
-                return (await self.client.get(f"{self.url}/{name}"))[0]
+                return await self.client.get(f"{self.url}/{name}")
             return None
 
         return await self.call(read)

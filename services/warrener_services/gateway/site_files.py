@@ -144,7 +144,9 @@ class SiteFileClient:
         assert self._gateway.files is not None
         stores = self._gateway.files.stores
         is_same = run is not None and run.site == stores.site.name
-        return bool(stores.home) or (is_same and await run_in_thread(stores.site.get_store_dir(self._project).is_dir))
+        return bool(stores.storage) or (
+            is_same and await run_in_thread(stores.site.get_store_dir(self._project).is_dir)
+        )
 
     def _list_workers(self, tx: Transaction, run: RunRow | None, task_queue: str) -> list[WorkerRow]:
         """Return the job workers that can answer, best first, and at most two that serve the same queues."""

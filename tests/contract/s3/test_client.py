@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import filecmp
 import hashlib
 import json
 import random
@@ -16,7 +15,6 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
 from urllib.parse import parse_qs
 
-import httpx
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -43,16 +41,26 @@ async def client(bucket):
         yield client
 
 
+async def upload(client, url, content):
+    async def read():
+        for start in range(0, len(content), PART_BYTES):
+            yield content[start : start + PART_BYTES]
+
+    return await client.upload(read(), url, size_bytes=len(content), sha256=hashlib.sha256(content).hexdigest())
+
+
+async def download(client, url):
+    return b"".join([chunk async for chunk in client.read(await client.head(url))])
+
+
 @pytest.mark.parametrize("size_bytes", [0, 5, PART_BYTES, 2 * PART_BYTES + 1])
-async def test_file_round_trip_stores_the_digest(client, bucket, tmp_path, size_bytes):
+async def test_file_round_trip_stores_the_digest(client, bucket, size_bytes):
     key, content = "a b/%20#é?+.bin", LARGE[:size_bytes]
     url, expected = f"{bucket.url}/{key}", (size_bytes, hashlib.sha256(content).hexdigest())
-    (tmp_path / "up").write_bytes(content)
-    assert await client.upload_file(tmp_path / "up", url) == expected
+    assert await upload(client, url, content) == expected
     assert bucket.list_keys() == [key]
     assert (await client.head(url)).sha256 == expected[1]
-    assert await client.download_file(url, tmp_path / "down") == expected
-    assert (tmp_path / "down").read_bytes() == content
+    assert await download(client, url) == content
     assert [found.url async for found in client.list_objects(bucket.url)] == [url]
     await client.delete([url, f"{bucket.url}/missing"])
     assert await client.stat(url) is None
@@ -72,7 +80,7 @@ async def test_system_needs_no_ca_certificates(client, bucket, monkeypatch, tmp_
         monkeypatch.setenv(name, str(tmp_path / "missing"))
     monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
     await client.put(f"{bucket.url}/a", b"1")
-    assert (await client.get(f"{bucket.url}/a"))[0] == b"1"
+    assert await client.get(f"{bucket.url}/a") == b"1"
 
 
 async def test_invalid_ca_certificate_is_a_permanent_error(client, bucket, monkeypatch, tmp_path):
@@ -81,17 +89,6 @@ async def test_invalid_ca_certificate_is_a_permanent_error(client, bucket, monke
     with pytest.raises(S3Error, match=r"InvalidCertificate.*check AWS_CA_BUNDLE") as caught:
         await client.stat(f"{bucket.url}/a")
     assert not isinstance(caught.value, S3UnavailableError)
-
-
-async def test_conditional_put(client, bucket):
-    url = f"{bucket.url}/a"
-    first = await client.put(url, b"1", if_absent=True)
-    second = await client.put(url, b"2", if_match=first)
-    for condition in ({"if_absent": True}, {"if_match": first}):
-        with pytest.raises(S3ConflictError):
-            await client.put(url, b"3", **condition)
-    assert await client.get(url) == (b"2", second)
-    assert httpx.get(await client.presign("GET", url, timedelta(minutes=5))).content == b"2"
 
 
 @pytest.mark.parametrize("error", [OSError, asyncio.CancelledError, S3Error])
@@ -144,25 +141,23 @@ async def proxy(bucket, monkeypatch):
         yield proxy
 
 
-async def test_transfers_continue_after_cut_connections(client, bucket, proxy, tmp_path):
-    (tmp_path / "up").write_bytes(LARGE)
+async def test_transfers_continue_after_cut_connections(client, bucket, proxy):
     proxy.remaining_cuts = 2
-    await client.upload_file(tmp_path / "up", f"{bucket.url}/a")
+    await upload(client, f"{bucket.url}/a", LARGE)
     assert proxy.remaining_cuts == 0
     proxy.remaining_cuts, proxy.forwarded_bytes, proxy.cut_every_bytes = 1, 0, 5 * PART_BYTES
-    await client.download_file(f"{bucket.url}/a", tmp_path / "down")
+    content = await download(client, f"{bucket.url}/a")
     assert proxy.remaining_cuts == 0
     assert proxy.forwarded_bytes < len(LARGE)  # The download did not start over.
-    assert filecmp.cmp(tmp_path / "up", tmp_path / "down", shallow=False)
+    assert hashlib.sha256(content).digest() == hashlib.sha256(LARGE).digest()
 
 
 @pytest.mark.parametrize("size_bytes", [PART_BYTES, PART_BYTES + 1, len(LARGE)])
-async def test_upload_that_is_always_cut_leaves_only_the_old_object(client, bucket, proxy, tmp_path, size_bytes):
+async def test_upload_that_is_always_cut_leaves_only_the_old_object(client, bucket, proxy, size_bytes):
     bucket.write("a", b"old")
-    (tmp_path / "up").write_bytes(LARGE[:size_bytes])
     proxy.remaining_cuts, proxy.cut_every_bytes = 1_000, PART_BYTES // 4
     with pytest.raises(S3UnavailableError, match=f"cannot write {bucket.url}/a: the server .* is unavailable"):
-        await client.upload_file(tmp_path / "up", f"{bucket.url}/a")
+        await upload(client, f"{bucket.url}/a", LARGE[:size_bytes])
     assert (bucket.read("a"), bucket.count_open_uploads("a")) == (b"old", 0)
 
 
@@ -172,13 +167,6 @@ async def test_download_does_not_continue_with_a_replaced_object(client, bucket)
     bucket.write("a", b"new")
     with pytest.raises(S3ConflictError, match="written in the meantime"):
         await anext(client.read(source, 1))
-
-
-async def test_corrupt_object_is_not_downloaded(client, bucket, tmp_path):
-    bucket.server.api.put_object(Bucket=bucket.name, Key="a", Body=b"x", Metadata={"warrener-sha256": "0" * 64})
-    with pytest.raises(S3Error, match="corrupt"):
-        await client.download_file(f"{bucket.url}/a", tmp_path / "a")
-    assert not [*tmp_path.iterdir()]
 
 
 @pytest.mark.parametrize(
@@ -227,6 +215,14 @@ async def test_profile_is_read_again_when_its_keys_are_refused(client, bucket, m
     assert bucket.list_keys() == ["a", "b"]
 
 
+async def sign_request(client, url):
+    import obstore
+
+    return await client._call(
+        "read", url, lambda c, key: obstore.sign_async(c.reader, "GET", key, timedelta(minutes=1))
+    )
+
+
 async def test_web_identity_is_exchanged_again_before_its_keys_expire(client, bucket, monkeypatch, tmp_path):
     keys = {key: create_temporary_keys(bucket, key) for key in ("first", "second")}
 
@@ -254,7 +250,7 @@ async def test_web_identity_is_exchanged_again_before_its_keys_expire(client, bu
             for key, issued in keys.items():
                 (tmp_path / "token").write_text(key)
                 # Signing sends no request, so the new keys cannot be the result of a refusal.
-                sign = partial(client.presign, "GET", f"{bucket.url}/{key}", timedelta(minutes=1))
+                sign = partial(sign_request, client, f"{bucket.url}/{key}")
                 await wait_until(sign, re.compile(issued["AccessKeyId"]).search)
                 await client.put(f"{bucket.url}/{key}", b"x")
         finally:
