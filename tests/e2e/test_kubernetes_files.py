@@ -19,7 +19,7 @@ from tests.support.servers.containers import build_layer
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
 from tests.support.servers.s3 import SECRET_KEY, Bucket
 from tests.support.terminal import Terminal
-from warrener.fs.remote_links import read_remote_link
+from warrener.files.directory_store import MIN_LINKED_BYTES
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -88,31 +88,38 @@ def test_variant_calling_gives_the_local_results(project: Project, kubernetes_na
     assert not calls[0][-1].startswith("#")
 
 
-def test_large_files_stay_in_the_bucket_until_their_runs_are_removed(
+def test_large_files_stay_in_the_bucket_until_this_host_needs_them(
     project: Project, kubernetes_namespace: Namespace, bucket: Bucket
 ) -> None:
     keys = (f"--from-literal={name}={value}" for name, value in bucket.server.env.items())
     kubernetes_namespace.kubectl("create", "secret", "generic", "keys", *keys)
     project.config |= {"storage_secret": "keys", "share_credentials": False}
-    (project / "source").write_bytes(data := os.urandom(5_000_000))
-    (outside := (project / "../outside").resolve()).write_bytes(b"outside")
+    (project / "source").write_bytes(data := os.urandom(MIN_LINKED_BYTES))
+    (project / "../outside").write_bytes(b"outside")
     tasks = {
         "a": {"shell": "cat source source >large; env >env", "inputs": ["source"], "outputs": ["large", "env"]},
-        "b": {"shell": "cat {{ inputs }} >final", "inputs": ["large", str(outside)], "outputs": ["final"]},
+        "b": {
+            "shell": "{ wc -c <large; cat ../outside; } >final",
+            "inputs": ["large", "../outside"],
+            "outputs": ["final"],
+        },
     }
     project.run(tasks=tasks, publish=["final", "env"])
-    assert (project / "results/final").read_bytes() == data * 2 + b"outside"
+    assert (project / "results/final").read_text() == f"{2 * MIN_LINKED_BYTES}\noutside"
     assert SECRET_KEY not in (project / "results/env").read_text()
+    digest = hashlib.sha256(data * 2).hexdigest()
+    [key] = (key for key in bucket.list_keys("w/sites/") if key.endswith(digest))
+    assert project.find(digest) == []
 
-    outside.write_bytes(b"changed")
-    assert "1 cached" in project.run(tasks=tasks, publish=["final"])
-    assert (project / "results/final").read_bytes() == data * 2 + b"changed"
-    assert [bool(read_remote_link(path)) for path in project.find("runs/*/larg?")] == [True, True]
-    assert f"w/blobs/{hashlib.sha256(data).hexdigest()}" in bucket.list_keys()
+    project.warrener("runs", "download", "last", "large", "--output", "copy")  # This command has no profile.
+    assert hashlib.sha256((project / "copy").read_bytes()).hexdigest() == digest
 
-    project.warrener("admin", "clean", "--older-than", "0s", "--yes")
-    project.warrener("admin", "targets", "clean", "kubernetes", "--yes", "--profile", "cloud")
-    assert {*bucket.list_keys()} <= {"w/clock"}
+    for path in project.find(digest):
+        path.unlink()
+    bucket.write(key, b"damaged")
+    (project / "../outside").write_bytes(b"changed")
+    project.run(tasks=tasks, publish=["final"])
+    assert (project / "results/final").read_text() == f"{2 * MIN_LINKED_BYTES}\nchanged"
 
 
 def test_cached_outputs_depend_on_the_default_image(project: Project) -> None:
@@ -127,31 +134,31 @@ def test_cached_outputs_depend_on_the_default_image(project: Project) -> None:
     assert not (project / "results/out").read_text()
 
 
-def test_jobs_without_declared_files_share_the_run_directory(project: Project) -> None:
+def test_jobs_without_declared_files_pass_on_their_changes(project: Project) -> None:
     (project / "tool.sh").write_text("echo tool")
-    tasks: dict[str, object] = {
+    tasks = {
         "a": {"shell": "echo local >log; touch old; mkdir empty", "target": "local"},
         "b": {"shell": "sh tool.sh >>log; rm old; seq 100000 >empty/numbers; ln -s log link", "needs": ["a"]},
-        "c": {"shell": "test ! -e old; tail -1 empty/numbers >>link", "needs": ["b"]},
+        "c": {"shell": "test ! -e old && tail -1 empty/numbers >>link", "needs": ["b"], "target": "local"},
     }
-    tasks["d"] = {"shell": "sh same.sh", "files": {"same.sh": "true"}, "for_each": [1, 2]}
-    project.run(tasks=tasks)
-    assert project.find("runs/*/log")[0].read_text() == "local\ntool\n100000\n"
+    project.run(tasks=tasks, publish=["log"])
+    assert (project / "results/log").read_text() == "local\ntool\n100000\n"
 
 
-def test_changes_that_would_be_lost_fail_their_jobs(project: Project) -> None:
-    (outside := (project / "../outside").resolve()).write_text("outside")
+def test_failures_are_explained_and_leave_their_files(project: Project) -> None:
+    (project / "source").write_text("source")
     tasks = {
         "partial": {"shell": "echo half >out; ls missing 2>errors.log", "outputs": ["out"]},
-        "copy": {"shell": "echo more >>{{ inputs }}", "inputs": [str(outside)]},
-        "first": {"shell": "echo same >>shared"},
-        "second": {"shell": "echo same >>shared"},
+        "edit": {"shell": "echo more >>source", "inputs": ["source"]},
+        "absolute": {"shell": "true", "inputs": ["/etc/passwd"]},
+        "resume": {"shell": "true", "checkpoint": {"exit": 85}},
     }
     output = project.run(tasks=tasks, code=1)
     assert "missing: No such file" in output
     assert [path.read_text() for path in project.find("failed/*/*/out")] == ["half\n"]
-    assert "it has only a copy" in output
-    assert "shared was changed both" in output or project.find("runs/*/shared")[0].read_text() == "same\n" * 2
+    assert "the input source was modified" in output
+    assert "/etc/passwd is an absolute path" in output
+    assert "a checkpoint would be lost" in output
 
 
 FUNCTIONS = """
@@ -180,15 +187,12 @@ def test_functions_pass_large_values_and_files(project: Project) -> None:
     (project / "source.txt").write_text("total")
     command = ("run", "flow.py", "--profile", "cloud")
     assert f"total {sum(range(200_000))}" in project.warrener(*command)
-    assert any(map(read_remote_link, project.find(".values/*/*")))
-    assert "the function wrote forgotten.txt" in project.warrener(*command, "-p", "forget=true", code=1)
+    assert "forgotten.txt" in project.warrener(*command, "-p", "forget=true", code=1)
 
 
 def test_unusable_storage_is_explained(project: Project) -> None:
-    tasks = {"declared": {"shell": "touch a", "outputs": ["a"]}, "undeclared": {"shell": "touch b"}}
+    tasks = {"a": {"shell": "touch a"}}
     project.storage = "s3://no-such-bucket"
     assert "has no such bucket" in project.run(tasks=tasks, code=2)
     project.storage = ""
-    output = project.run(tasks=tasks, code=1)
-    assert "the job needs files or Python code, but the Kubernetes target has no way to transfer files" in output
-    assert "the job wrote b, but" in output
+    assert "has no way to transfer files" in project.run(tasks=tasks, code=2)

@@ -14,7 +14,7 @@ from tests.support.account import get_ordinary_account
 from tests.support.kubernetes import build_config
 from tests.support.servers.containers import Registry, build_layer
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
-from warrener_services.job_submission.input_links import MIN_LINKED_BYTES
+from warrener.files.directory_store import MIN_LINKED_BYTES
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -87,10 +87,11 @@ def test_shell_tasks_share_files_and_see_nothing_else_of_the_volume(project: Pro
         "inputs": ["large"],
     }
     project.run_workflow(
-        tasks={"inspect": inspect, "default": {"needs": ["inspect"], "shell": append}, "resume": resume}
+        tasks={"inspect": inspect, "default": {"needs": ["inspect"], "shell": append}, "resume": resume},
+        publish=["all"],
     )
     expected = f"{MIN_LINKED_BYTES} {get_ordinary_account().uid} unset 13 before hidden succeeded 42"
-    assert next(project.directory.glob(".warrener/site/runs/*/all")).read_text().split() == expected.split()
+    assert (project.directory / "results/all").read_text().split() == expected.split()
 
 
 FUNCTIONS = """

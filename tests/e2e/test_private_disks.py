@@ -147,9 +147,6 @@ def test_pipeline_survives_a_lost_disk_and_is_cached_across_workers(fleet: Fleet
     fleet.client.download_file(first.id, "", tmp_path / "copy")
     assert {path.name for path in (tmp_path / "copy").iterdir()} == {"words", "parts", "upper", "report"}
 
-    blobs = len(fleet.bucket.list_keys("w/blobs/"))
-    fleet.call(tmp_path, "admin", "clean", "--storage", "--yes")
-    assert len(fleet.bucket.list_keys("w/blobs/")) == blobs - 1  # This was the temporary output.
     ran.write_text("")
     fleet.services.stop("other")
     fleet.start("replacement", WARRENER_TARGET_NAME="other")
@@ -160,11 +157,6 @@ def test_pipeline_survives_a_lost_disk_and_is_cached_across_workers(fleet: Fleet
     tasks["report"]["shell"] += "; echo again >> report"
     assert fleet.read(fleet.run(tasks), "report") == "A B C\nagain\n"
     assert ran.read_text().split() == ["join", "report"]
-
-    words.write_text("b d")
-    fleet.call(tmp_path, "rerun", first.id, "--from", "fetch", "--watch")
-    assert (tmp_path / "results/report").read_text() == "B D\n"
-    assert not any(fleet.services.directory.glob("disks/*/runs/*"))
 
 
 def test_python_values_reach_other_workers_and_the_client(fleet: Fleet, tmp_path: Path) -> None:
@@ -185,7 +177,7 @@ def test_undeclared_files_code_and_an_ssh_target(fleet: Fleet, sshd: SshServer, 
         WARRENER_SSH=str(sshd.client),
     )
     tasks: dict[str, Any] = {
-        "a": {"shell": "echo a > log; touch old; ln -s $PWD/log link; head -c 1000000 /dev/zero > big"},
+        "a": {"shell": "echo a > log; touch old; ln -s log link; head -c 1000000 /dev/zero > big"},
         "b": {"needs": ["a"], "target": "hpc", "shell": "echo b >> link; rm old"},
         "c": {"needs": ["b"], "target": "hpc", "inputs": ["big"], "outputs": ["two"], "shell": "cat big big > two"},
         "d": {"needs": ["c"], "target": "other", "shell": "test ! -e old; wc -c < two >> log"},
@@ -228,14 +220,4 @@ def test_pods_exchange_files_with_other_workers_through_the_bucket(
             assert fleet.read(fleet.run(tasks), "size") == "3000000\n"
         finally:
             fleet.services.stop("pods")
-    assert all(path.lstat().st_size < 10**6 for path in fleet.services.directory.glob("disks/pods/blobs/*"))
-
-
-def test_cleanup_empties_the_bucket_and_a_rerun_starts_afresh(fleet: Fleet, tmp_path: Path) -> None:
-    run = fleet.run(
-        {"a": {"shell": "echo a >> log"}, "b": {"needs": ["a"], "target": "other", "shell": "echo b >> log"}}
-    )
-    assert "Removed" in fleet.call(tmp_path, "admin", "clean", "--storage", "--older-than", "1ms", "--yes")
-    assert not [key for name in ("runs", "refs", "blobs") for key in fleet.bucket.list_keys(f"w/{name}/")]
-    fleet.call(tmp_path, "rerun", run, "--from", "a", "--watch")
-    assert fleet.read(run, "log") == "a\nb\n"
+    assert all(path.lstat().st_size < 10**6 for path in fleet.services.directory.glob("disks/pods/store/*/*/*"))

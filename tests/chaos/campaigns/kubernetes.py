@@ -55,7 +55,7 @@ class _KubernetesCampaign(TrialRecorder):
     def read_notes(self) -> dict[str, list[tuple[int, str]]]:
         """Return the attempt and the event of each line that the jobs have written, in order, by task."""
         notes = defaultdict(list)
-        for file in self.fleet.directory.glob("site/runs/**/notes"):
+        for file in self.fleet.directory.glob("site/project/notes"):
             for task, attempt, event in map(str.split, file.read_text().splitlines()):
                 notes[task].append((int(attempt), event))
         return notes
@@ -118,18 +118,20 @@ class _KubernetesCampaign(TrialRecorder):
 
 def _run(directory: Path, history: HistoryLog, options: CampaignOptions) -> None:
     faults, site = options.trials or (len(_FAULTS) if options.short else 20), directory / "site"
+    (project := site / "project").mkdir(parents=True)
     with open_cluster() as cluster, cluster.create_namespace() as namespace, ExitStack() as stack:
         settings = {
             "WARRENER_TARGET": "kubernetes", "WARRENER_SLOTS": "8", "WARRENER_SITE_ROOT": str(site),
+            "WARRENER_STAGE_ROOTS": str(project),
             "WARRENER_TARGET_CONFIG": build_config(namespace.kubeconfig, import_warrener_image(cluster), site),
         }  # fmt: skip
         fleet = stack.enter_context(LocalInstallation(directory, settings=settings))
         fleet.start("scheduler", "gateway", _WORKER)
         terminal = Terminal(directory, os.environ | fleet.settings | {"WARRENER_TARGET": "local"})
-        tasks = {f"t{n}": {"shell": _SCRIPT} for n in range(faults * _JOBS_PER_FAULT)}
-        (directory / "jobs.yaml").write_text(json.dumps({"workflow": "jobs", "tasks": tasks}))
+        tasks = {f"t{n}": {"shell": _SCRIPT, "workdir": "project"} for n in range(faults * _JOBS_PER_FAULT)}
+        (project / "jobs.yaml").write_text(json.dumps({"workflow": "jobs", "tasks": tasks}))
         fleet.wait_until("gateway", (fleet.state / "gateway.sock").exists)
-        run = terminal.submit("jobs.yaml").split()[0]
+        run = terminal.submit(str(project / "jobs.yaml")).split()[0]
         campaign = _KubernetesCampaign(fleet, namespace, Random(options.seed), history=history)
         campaign.inject_faults(faults)
         with terminal.start("status", run, "--watch") as watch:
