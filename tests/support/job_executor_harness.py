@@ -7,7 +7,6 @@ import time
 from pathlib import Path
 
 import pytest
-from warrener_services.job_submission.file_stager import JobFileStager
 
 from tests.support.attempts import get_command_pid
 from tests.support.waiting import wait_until
@@ -16,13 +15,18 @@ from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.task_kinds import TaskKind
 from warrener.environments.images import get_engine_marker
 from warrener.environments.lifecycle import get_project_marker
+from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import CodePackageDownloadLink, Dispatch
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
 from warrener.transfers.local_access import LocalAccess
+from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor
+from warrener_services.job_submission.job_files import JobFiles
+from warrener_services.job_submission.local_host import LocalJobHost
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 
 class JobExecutorHarness:
@@ -36,8 +40,11 @@ class JobExecutorHarness:
         self.secrets.mkdir(exist_ok=True)
         self.target = target or LocalTarget(self.site.attempts_dir)
         self.access = LocalAccess(forbidden=(self.site.root, self.secrets), trusts_workflows=True)
-        stager = JobFileStager(self.target, self.site, access=self.access)
-        self.executor = JobExecutor(self.target, self.secrets, site=self.site, worker=WorkerName(name), stager=stager)
+        host, code_fetcher = LocalJobHost(self.site, self.access), CodePackageFetcher(self.site.packages_dir, "")
+        self.files = JobFiles(host, SiteFiles(self.site), self.access, code_fetcher, UrlInputFetcher(self.site))
+        self.executor = JobExecutor(
+            self.target, self.secrets, site=self.site, worker=WorkerName(name), files=self.files
+        )
         self.output = {"stdout": "", "stderr": ""}
 
     def restart(self, name: str | None = None) -> JobExecutorHarness:

@@ -37,12 +37,12 @@ from warrener.runtime.service import get_loop_factory
 from warrener.targets.local import LocalTarget, stop_all_jobs
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
+from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.startup import get_site, get_worker_name, run_worker
 from warrener_plugins.workflow_testing.definitions import STUB_APP
 from warrener_plugins.workflow_testing.stubs import StubbingJobExecutor, StubbingStageExecutor, StubCallExecutor, Stubs
 from warrener_services.env_setup import __main__ as env_setup
 from warrener_services.gateway import __main__ as gateway
-from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.local_host import LocalJobHost
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
