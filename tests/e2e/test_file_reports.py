@@ -1,4 +1,4 @@
-"""What `warrener run` and `status` say about discarded, kept and leftover files, and caching across logical times."""
+"""What `warrener run` and `status` say about kept and leftover files, and caching across logical times."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_summary_and_status_account_for_every_file(tmp_path: Path) -> None:
     (tmp_path / "results/out").mkdir(parents=True)
     (tmp_path / "results/out/B.txt").touch()
     screen = run(tmp_path, "run", "etl.py:good", "--logical-time", "2026-12-01T00:00:00Z")
-    assert "Task write[A]: warning: discarded scratch.txt;" in screen
+    assert (tmp_path / "scratch.txt").read_text() == "A"
     assert "Not from this run: results/out/B.txt\n" in screen
     assert "2 ran, 1 cached" in run(tmp_path, "run", "etl.py:good", "--logical-time", "2026-12-02T00:00:00Z")
     assert "the logical time changed (to ignore it, give `cache` a `key`)" in run(tmp_path, "status", "last")

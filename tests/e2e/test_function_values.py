@@ -15,11 +15,13 @@ from typing import Any
 import pytest
 
 from tests.support.terminal import Terminal
-from warrener.client.endpoints import run_files
+from warrener.client.endpoints import return_values
 from warrener.client.function_packages import build_function_package
 from warrener.client.results import load_run_result
 from warrener.client.sync_client import Client
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.fs.site_layout import SiteLayout
 from warrener.sdk.values import ConstantStore, Source, build_argument, build_for_each
 
 SOURCE = """\
@@ -65,6 +67,10 @@ def code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     monkeypatch.setitem(sys.modules, "valued", module := importlib.util.module_from_spec(spec))
     spec.loader.exec_module(module)
     return module
+
+
+def list_stored_contents() -> list[Path]:
+    return [*SiteLayout("", Path(os.environ["WARRENER_STATE"], "site")).get_store_dir(DEFAULT_PROJECT).glob("??/*")]
 
 
 class Flow:
@@ -114,7 +120,7 @@ def test_map_over_a_stored_list_and_its_parts(client: Client, code: ModuleType) 
     assert client.get_output(flow.handle.id, "extract")["value"]["rows"]["format"] == "lines"
 
 
-def test_cached_function_gets_its_stored_value_unless_that_is_damaged(client: Client, code: ModuleType) -> None:
+def test_cached_function_gets_its_stored_value_even_if_that_was_deleted(client: Client, code: ModuleType) -> None:
     def run() -> str | None:
         flow = Flow(client)
         table = flow.call("cached", code.extract, {"cache": True}, sizes=[70_000])
@@ -124,9 +130,10 @@ def test_cached_function_gets_its_stored_value_unless_that_is_damaged(client: Cl
 
     runs: list[str] = []
     assert [run(), run()] == ["no earlier result", None]
-    (stored,) = Path(os.environ["WARRENER_STATE"]).glob(f"site/runs/{runs[-1]}/.values/*/*")
+    (stored,) = (path for path in list_stored_contents() if path.stat().st_size == 70_000)
     stored.unlink()
-    assert "was deleted" in run()
+    assert run() is None
+    assert stored.exists()
 
 
 def test_results_parameters_and_constants_that_exceed_a_message(client: Client, code: ModuleType) -> None:
@@ -142,7 +149,10 @@ def test_results_parameters_and_constants_that_exceed_a_message(client: Client, 
 def test_client_on_another_host_downloads_the_result(
     client: Client, code: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(run_files, "_get_local_path", lambda _: None)
+    async def locate_nothing(*_: Any) -> None:
+        return None
+
+    monkeypatch.setattr(return_values, "_locate_values", locate_nothing)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     flow = Flow(client)
     table, note = flow.run(
@@ -154,10 +164,10 @@ def test_client_on_another_host_downloads_the_result(
         client.download_file(flow.handle.id, "missing", tmp_path / "missing")
     with pytest.raises(InvalidWorkflowError, match="not a path inside the run directory"):
         client.download_file(flow.handle.id, "../../site-id", tmp_path / "stolen")
-    (stored,) = Path(os.environ["WARRENER_STATE"]).glob(f"site/runs/{flow.handle.id}/.values/*/note.txt")
+    (stored,) = (path for path in list_stored_contents() if path.read_bytes() == b"hi")
     stored.chmod(0o644)
     stored.write_text("forged")
-    with pytest.raises(ValueError, match="changed after its task had stored it"):
+    with pytest.raises(ValueError, match="a part of the result"):
         load_run_result(client, flow.handle.id, flow.definition)
 
 

@@ -120,7 +120,7 @@ def test_file_pipeline_leaves_the_project_and_the_process_as_they_were(run_workf
     (command,) = run.tasks["align"].calls
     assert (command.task, command.outputs) == ("align[B]", ["mapped/B.bam"])
     assert "data/B.fastq" in command.text
-    assert command.inputs == {"genome.fa": run.directory / "genome.fa"}
+    assert {name: path.read_text() for name, path in command.inputs.items()} == {"genome.fa": "genome\n"}
     assert observe() == before
     for thread in {*threading.enumerate()} - threads:
         thread.join(60)  # The database's idle threads have been told to exit.

@@ -17,7 +17,7 @@ import secrets
 import shutil
 import stat
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -67,12 +67,15 @@ class Delivery:
         self.backups: dict[str, Path] = {}
         self.superseded: dict[str, str] = {}
 
-    def place(self, entries: Iterable[Entry], run: Publication | None = None) -> None:
+    def place(
+        self, entries: Iterable[Entry], run: Publication | None = None, *, is_stale: Callable[[str], bool] | None = None
+    ) -> None:
         """Give each path its entry's content and mode. One that already has them is left alone, and needs no content.
 
         Args:
             entries: The files, directories and links.
             run: The run that publishes them, if they also replace its earlier results.
+            is_stale: Says which paths of earlier deliveries to remove, unless they were published.
 
         Raises:
             ContentNeededError: If the store lacks a content. No file has been replaced then.
@@ -87,6 +90,8 @@ class Delivery:
         self._record, self._real_dirs = DeliveryRecord(self._saved), {"": self._directory}
         entries = Manifest(entries).validate().entries.values()
         plan = self._record.plan(entries, run, lambda name: self._inspect(name, is_hashed=False) is not None)
+        if is_stale is not None:
+            plan = plan._replace(stale=[*filter(is_stale, self._record.list_unpublished())])
         self.superseded, changes = plan.superseded, list[Entry]()
         for entry in plan.entries:
             self._check_allowed(entry)

@@ -135,6 +135,10 @@ class DeliveryRecord:
                     del owners[owner]
         return DeliveryPlan([entry for entry in entries if entry.path not in superseded], stale, superseded)
 
+    def list_unpublished(self) -> list[str]:
+        """Return the paths that were written for jobs and that no run has published, innermost first."""
+        return sorted((path for path, record in self._paths.items() if not record.owners), reverse=True)
+
     def begin(self, entry: Entry, found: Entry | None, run: Publication | None) -> None:
         """Record that an entry is about to replace what was found at its path, unless that has its content."""
         content, old = describe_content(entry), None if found is None else describe_content(found)

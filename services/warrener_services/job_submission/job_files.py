@@ -259,7 +259,7 @@ class JobFiles:
             )
         if resolved.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
             await files.fetch(produced)
-            warnings += await run_in_thread(_deliver, resolved.project_dir, files, produced)
+            warnings += await run_in_thread(_deliver, resolved.project_dir, files, entries, spec.produced)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
         manifest = await files.save(Manifest(entries), is_durable=False) if entries else ""
@@ -391,10 +391,15 @@ class JobFiles:
         return ""
 
 
-def _deliver(directory: Path, files: RunFiles, entries: Sequence[Entry]) -> list[str]:
-    """Copy outputs of upstream tasks into the workflow's directory, and return a warning for each file in the way."""
+def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], produced: Sequence[str]) -> list[str]:
+    """Copy outputs of upstream tasks into the workflow's directory, and return a warning for each file in the way.
+
+    What earlier runs have left in a `produced` directory or pattern is removed, because the job would see it.
+    """
+    patterns, paths = PathPatterns(produced), {entry.path for entry in inputs}
     with open_delivery(directory, files.local) as delivery:
-        delivery.place(entries)
+        entries = (entry for entry in inputs if not entry.source and entry.path[0] != "/")
+        delivery.place(entries, is_stale=lambda path: path in patterns and path not in paths)
     return [
         f"moved your {name} to {path}, because a task has written that path" for name, path in delivery.backups.items()
     ]
