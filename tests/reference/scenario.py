@@ -20,6 +20,7 @@ from tests.support.scheduler_harness import START, FakeWorker
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.task_kinds import TaskKind
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import MessageBody
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.events import StateChangeEvent
@@ -434,7 +435,8 @@ class Scenario:
         dispatch = attempt.dispatch
         if not dispatch.body.get("checkpoint") or not attempt.grant or self.rng.random() >= probability:
             return None
-        job = build_job(dispatch, JobSpec.model_validate(dispatch.body), Path(dispatch.run), {}, Path())
+        spec, site = JobSpec.model_validate(dispatch.body), SiteLayout("local", Path("site"))
+        job = build_job(dispatch, spec, Path(), {}, Path(), site=site)
         return self.checkpoints.setdefault(job.env[CHECKPOINT_ENV_VAR], get_program_args(dispatch.body))
 
     # Observation

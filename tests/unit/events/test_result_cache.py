@@ -141,6 +141,7 @@ def test_blocked_tasks_alternate_at_growing_intervals_and_keep_their_age(events_
         leaders.append(leader.run)
         assert leader.ready_at == began
     assert [len([*same]) for _, same in groupby(leaders)] == [2, 2, 4, 4]
+    events_harness.workers.clear()
     events_harness.add_workers(FakeWorker("other", app="other"))
     events_harness.finish_attempts()
     assert [events_harness.get_run(run).state for run in runs] == ["succeeded"] * 2

@@ -1,10 +1,11 @@
-"""Temporary outputs: when they are deleted, when they are created again, and that results stay those of a fresh run."""
+"""Temporary and lost outputs: when they are deleted or created again, and that results stay those of a fresh run."""
 
 from __future__ import annotations
 
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -13,13 +14,18 @@ from typing import Any
 import pytest
 
 from tests.support.cache_harness import CacheHarness
-from tests.support.sampling import SEED
+from tests.support.sampling import SEED, case_count
 from tests.support.scheduler_harness import FakeWorker, force_chunking
 from warrener.client.run_summary import summarize_run
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
+from warrener.files.layers import list_run_layers
+from warrener.files.manifest import Manifest, overlay
+from warrener.files.workspace import open_store
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
@@ -38,9 +44,7 @@ class Pipelines(CacheHarness):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.random, self.failing, self.executed = set[str](), set[str](), list[str]()
-        self._serials = count(1)
-        self.worker = FakeWorker("s", TaskKind.STAGE, slots=50)
-        self.add_workers(self.worker)
+        self._serials, self.file_store = count(1), open_store(self.site, DEFAULT_PROJECT)
         for item in ITEMS:
             self.write(f"data/{item}", json.dumps(item))
 
@@ -50,7 +54,7 @@ class Pipelines(CacheHarness):
         if name in self.failing:
             raise TaskFailedError(FailureCause.EXIT, "it was told to fail")
         number = next(self._serials) if name.partition("[")[0] in self.random else 0
-        seen = {path: json.loads(content.rstrip(b"\0")) for path, content in inputs}
+        seen = {path: json.loads(content) for path, content in inputs}
         return json.dumps({"task": name, "command": dispatch.body["argv"], "inputs": seen, "number": number})
 
     def complete(self, rng: Random | None = None, until: Callable[[], bool] = lambda: False) -> list[str]:
@@ -82,9 +86,25 @@ class Pipelines(CacheHarness):
         self.send_command(self.last_run, "rerun", tasks=[*tasks])
         return self
 
-    def list_files(self, run: Any = None) -> list[str]:
-        directory = self.get_output_path("", run)
-        return sorted(str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_file())
+    def execute(self, attempts: list[Dispatch]) -> None:
+        self.now += timedelta(
+            milliseconds=1
+        )  # The scheduler compares when a file was missed and when it was recreated.
+        super().execute(attempts)
+
+    def list_outputs(self) -> dict[str, Path]:
+        """Return where the store keeps each output of the last run, or would if it had not been deleted."""
+        layers, store = self.transact(lambda tx: list_run_layers(tx, self.last_run)), self.file_store
+        outputs = overlay(Manifest.from_bytes(store.read(layer.manifest)) for layer in layers)
+        return {entry.path: store.get_path(entry.key) for entry in outputs if entry.kind == "file"}
+
+    def purge(self) -> None:
+        """Delete all contents and manifests."""
+        self.file_store.delete([content.key for content in self.file_store.list_contents()])
+        self.restart_worker()
+
+    def list_files(self) -> list[str]:
+        return sorted(name for name, path in self.list_outputs().items() if path.exists())
 
     @property
     def state(self) -> str:
@@ -173,17 +193,89 @@ def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
-def test_the_next_run_takes_a_kept_file_and_frees_its_space(harness: Pipelines) -> None:
-    tasks = chain(align={"env": {"SIZE": str(2 * 1024**2)}})
+def test_the_next_run_takes_a_kept_file_and_deletes_it(harness: Pipelines) -> None:
     harness.failing = {"sort[B]"}
-    harness.begin(tasks).complete()
+    harness.begin(chain()).complete()
     failed, harness.failing = harness.last_run, set()
-    with harness.get_output_path("mapped/B").open() as kept:
-        assert harness.begin(tasks).complete() == ["sort[B]"]
-        assert Path(f"/proc/self/fd/{kept.fileno()}").stat().st_nlink == 0
+    assert (harness.begin(chain()).complete(), harness.list_files()) == (["sort[B]"], RESULTS)
     harness.last_run = failed
-    assert harness.rerun().complete() == ["align[B]", "sort[B]", "trim[B]"]
+    harness.rerun("sort[B]").complete()
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_deletion_does_not_hold_up_a_run_if_the_target_has_lost_its_workers(harness: Pipelines) -> None:
+    remote = FakeWorker("remote", TaskKind.JOB)
+    remote.apps = ["hpc"]
+    harness.add_workers(remote)
+    harness.begin(
+        {"make": step([], "t", temporary=True, target="hpc", cache=False), "use": step([], "out", needs=["make"])}
+    )
+    files = TaskFiles(harness.file_store.add_bytes(Manifest().to_bytes()))
+    harness.deliver(remote.report(harness.grant(remote, harness.last_dispatch("make")), files=files))
+    del harness.workers["remote"]
+    harness.deliver(remote.heartbeat(state="leaving"))
+    harness.finish()
+    harness.advance_and_settle(minutes=2)
+    assert (harness.get_states(harness.last_run)["make[delete][]"], harness.state) == ("expired", "succeeded")
+
+
+@pytest.mark.parametrize("samples", [2, 12])
+def test_dispatches_of_a_cached_run_do_not_grow_with_its_samples(harness: Pipelines, samples: int) -> None:
+    tasks = {
+        "trim": step(["data/A"], "trimmed/{{ item }}", for_each=[*range(samples)], temporary=True),
+        "align": step(["trimmed/{{ item }}"], "mapped/{{ item }}", temporary=True),
+        "call": step(["mapped/*"], "calls/{{ item }}", for_each=["x", "y"]),
+    }
+    assert len(harness.run(tasks)) == 2 * samples + 2
+    harness.dispatches.clear()
+    assert (harness.run(tasks), harness.state) == ({}, "succeeded")
+    assert [dispatch.task_name.partition("[")[0] for dispatch in harness.dispatches] == [*tasks]
+
+
+KEPT = {"trim": {"temporary": False}, "align": {"temporary": False}}
+
+
+@pytest.mark.parametrize(
+    ("lost", "expected"),
+    [
+        (["trimmed/A"], []),
+        (["mapped/A"], ["align[A]"]),
+        (["mapped/A", "trimmed/A", "trimmed/B"], ["align[A]", "trim[A]"]),
+    ],
+)
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_only_the_lost_files_that_a_job_needs_are_recreated(
+    harness: Pipelines, lost: list[str], expected: list[str], is_damaged: bool
+) -> None:
+    harness.begin(chain(**KEPT)).complete()
+    for path in map(harness.list_outputs().__getitem__, lost):
+        path.unlink()
+        if is_damaged:
+            path.write_text("damaged")
+    tasks = chain(**KEPT, sort=EDITED)
+    assert harness.begin(tasks).complete() == sorted([*expected, "sort[A]", "sort[B]"])
+    assert harness.state == "succeeded"
+    assert json.loads(harness.list_outputs()["sorted/A"].read_text())["inputs"]["mapped/A"]["task"] == "align[A]"
+
+
+def test_run_recovers_from_an_empty_store(harness: Pipelines) -> None:
+    harness.begin(chain(**KEPT)).complete()
+    harness.purge()
+    harness.begin(chain(**KEPT, sort=EDITED)).complete()
+    assert harness.executed.count("trim[A]") == 1
+    assert (harness.state, harness.get_task(harness.last_run, 2).message) == ("succeeded", None)
+
+
+def test_lost_output_of_an_uncached_task_fails_its_reader_with_what_to_rerun(harness: Pipelines) -> None:
+    harness.begin({"make": step([], "a", cache=False), "use": step(["a"], "b")})
+    harness.complete(until=lambda: harness.executed == ["make"])
+    harness.list_outputs()["a"].unlink()
+    assert (harness.complete(), harness.state) == ([], "failed")
+    assert harness.list_views(harness.last_run)["use"].message == (
+        "a of make is missing or damaged, and that task is not cached; "
+        f"to create it again, use `warrener rerun {harness.last_run} --from 'make'`"
+    )
+    assert (harness.rerun("make").complete(), harness.state) == (["make", "use"], "succeeded")
 
 
 def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness: Pipelines) -> None:
@@ -213,7 +305,7 @@ def test_cache_hits_run_again_if_the_producer_is_not_deterministic(harness: Pipe
     harness.random = {"align"}
     harness.begin(chain()).complete()
     assert {"stats[A]", "stats[B]"} <= {*harness.begin(chain(sort=EDITED)).complete()}
-    sort, stats = (json.loads(harness.get_output_path(f"{name}/A").read_text()) for name in ("sorted", "stats"))
+    sort, stats = (json.loads(harness.list_outputs()[f"{name}/A"].read_text()) for name in ("sorted", "stats"))
     assert sort["inputs"] == stats["inputs"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
     assert harness.begin(chain(sort=EDITED)).complete() == []
@@ -300,7 +392,7 @@ def assert_fresh(harness: Pipelines, tasks: dict[str, Any]) -> None:
     assert harness.state == "succeeded", {
         name: view.message for name, view in harness.list_views(harness.last_run).items()
     }
-    results = {name: json.loads(harness.get_output_path(name).read_text()) for name in harness.list_files()}
+    results = {name: json.loads(harness.list_outputs()[name].read_text()) for name in harness.list_files()}
     versions = Counter(task for task, _ in {pair for content in results.values() for pair in pop_numbers(content)})
     assert max(versions.values(), default=1) == 1, "results derive from different executions of one task"
     assert results == compute_fresh_results(tasks, harness.project)
@@ -336,6 +428,35 @@ def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(index: int, 
                 assert edit == "rerun" or executed == sorted(n for n, task in predicted.items() if task.action == "run")
         assert_fresh(harness, tasks)
     assert harness.begin(tasks).complete(rng) == []
+    assert_fresh(harness, tasks)
+
+
+@pytest.mark.parametrize("index", range(case_count(30)))
+def test_commands_and_faults_at_any_moment_leave_no_task_waiting_for_a_helper(index: int, tmp_path: Path) -> None:
+    rng, harness, tasks = Random(f"{SEED}:{index}"), Pipelines(tmp_path), dict[str, Any]()
+    for name in "abcd":
+        tasks[name] = generate_task(rng, name, tasks)
+    harness.random = {name for name in tasks if rng.random() < 0.15}
+    harness.begin(tasks).complete(rng)
+    tasks["d"]["argv"] = ["step", "2"]
+    run = harness.begin(tasks).last_run
+    for _ in range(4):
+        harness.complete(rng, until=lambda: rng.random() < 0.2)
+        match rng.choice(["cancel", "halt", "pause", "rerun", "lose"]):
+            case "pause":
+                harness.send_command(run, "pause")
+                harness.finish_attempts(cause="lost")
+                harness.send_command(run, "resume")
+            case "rerun":
+                harness.send_command(run, "rerun", tasks=[rng.choice("abcd")], cancel=True)
+            case "lose":
+                harness.finish_attempts(cause="lost")
+            case action:
+                harness.send_command(run, action)
+                harness.complete(rng)
+                harness.rerun()
+    harness.complete(rng)
+    harness.check_invariants()
     assert_fresh(harness, tasks)
 
 

@@ -6,19 +6,25 @@ from datetime import UTC, datetime
 
 import pytest
 
-from warrener.scheduling.wait_state import CacheHit, LastAwaitRecord, TaskWaitState, parse_wait_state
+from warrener.scheduling.wait_state import (
+    CacheHit,
+    LastAwaitRecord,
+    MergedManifest,
+    MissingFiles,
+    TaskWaitState,
+    parse_wait_state,
+)
 
 NOW = datetime(2030, 1, 2, 3, 4, 5, 6, tzinfo=UTC)
 STATE = TaskWaitState(
     ticket="t",
     last_await=LastAwaitRecord("digest", NOW, is_met=True),
     awaited='[{"n":1}]',
-    input_digests={"in/\udc80": "0"},
+    input_parts={"in/\udc80": "0"},
     first_lookup_at=NOW,
-    cache_hit=CacheHit(
-        "null", {"run": "r", "n": 0, "attempt": 1}, {"run": "s", "n": 0, "attempt": 2}, "u", "hits", "cache hit"
-    ),
-    cache_attempt="hash",
+    cache_hit=CacheHit("null", {"run": "r", "n": 0, "attempt": 1}, "u", "hits", "cache hit"),
+    missing=MissingFiles((1, 2), "x", NOW),
+    merged_outputs=MergedManifest(2, "m", 7),
     defer_tokens=("old", "new"),
     token_tries=0,
 )

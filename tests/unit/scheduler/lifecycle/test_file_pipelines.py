@@ -13,12 +13,16 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, submit_run
 from tests.support.transfers import open_transfers
 from warrener.core.errors import TaskFailedError
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
+from warrener.files.manifest import Entry, Manifest
+from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
@@ -66,11 +70,11 @@ class Pipeline:
             self.harness.deliver(report)
         self.harness.advance(seconds=1)
 
-    def finish(self, *names: str, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED) -> None:
+    def finish(self, *names: str, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **more: Any) -> None:
         for name in names:
             assert self.states[name] is TaskState.DISPATCHED, name
             grant = self.harness.grant(self.worker, self.harness.last_dispatch(name))
-            self.harness.deliver(self.worker.report(grant, outcome))
+            self.harness.deliver(self.worker.report(grant, outcome, **more))
         self.harness.check_invariants()
 
     def rerun(self, **detail: Any) -> None:
@@ -213,10 +217,9 @@ def test_glob_waits_for_the_task_that_writes_its_files_and_ignores_later_outputs
     pipeline.add_files("local.fq")
     pipeline.submit(split=job("", "data/part*.fq"), a=job("", "data/@.trimmed.fq", for_each=GLOB))
     assert pipeline.dispatched == {"split"}
-    (written := pipeline.site.get_run_dir(pipeline.run) / "data").mkdir(parents=True)
-    for name in ("part1.fq", "part1.trimmed.fq"):
-        (written / name).touch()
-    pipeline.finish("split")
+    store = open_store(pipeline.site, DEFAULT_PROJECT)
+    written = Manifest(Entry(f"data/{name}", digest=store.add_bytes(b"")) for name in ("part1.fq", "part1.trimmed.fq"))
+    pipeline.finish("split", files=TaskFiles(store.add_bytes(written.to_bytes())))
     pipeline.harness.advance(seconds=1)
     pipeline.list_glob("a")
     assert pipeline.dispatched == {"a[local]", "a[part1]"}

@@ -8,9 +8,8 @@ from typing import Any
 import pytest
 
 from tests.support.run_driver import RunDriver
-from tests.support.scheduler_harness import call, job
+from tests.support.scheduler_harness import call
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
 
 INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
 PROGRESS = {"progress": {"fraction": 0.5, "message": "half"}}
@@ -132,29 +131,3 @@ def test_delay_applies_again_after_rerun_of_upstream_task() -> None:
     driver.succeed("ship")
     assert driver.running == []
     assert driver.finish() == ["verify"]
-
-
-def test_later_dispatches_list_output_files_made_stale_by_rerun() -> None:
-    def writes(name: str, **fields: Any) -> dict[str, Any]:
-        return {"argv": ["true"], "outputs": [name], "cache": False, **fields}
-
-    tasks = {
-        "list": job(),
-        "large": writes("out/large", when="tasks.list.output | length > 1"),
-        "each": writes("out/item-{{ item }}", for_each="tasks.list.output"),
-        "merge": job(needs=["large", "each"], join="none_failed"),
-    }
-    driver = RunDriver(tasks, kind=TaskKind.JOB)
-    driver.succeed("list", output=["a", "b"])
-    large, first, last = (driver.get_dispatch(name).n for name in ("large", "each[a]", "each[b]"))
-    driver.succeed("large", "each[a]", "each[b]")
-    assert driver.get_dispatch("merge").stale_outputs == []
-    driver.succeed("merge")
-    driver.command("rerun", tasks=["list"])
-    driver.succeed("list", output=["a"])
-    assert driver.get_dispatch("each[a]").stale_outputs == [
-        (large, large, 1)
-    ]  # The outputs of the old items are not stale yet, because a new item could still be a cache hit for one of them.
-    driver.harness.crash()
-    driver.succeed("each[a]")
-    assert driver.get_dispatch("merge").stale_outputs == [(first, last, 1), (large, large, 1)]
