@@ -32,7 +32,6 @@ _IGNORED_FIELDS = frozenset(
         "inputs",
         "produced",
         "upstream_outputs",
-        "temporary",
         "file_layout",
         "code",
         "fingerprint",
@@ -51,6 +50,7 @@ _PART_BY_FIELD = {
     "args": "arguments",
     "kwargs": "arguments",
     "outputs": "declared outputs",
+    "temporary": "declared outputs",
     "workdir": "working directory",
     "input_mode": "working directory",
 }
@@ -131,7 +131,7 @@ def compute_cache_key(
         values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}
     else:
         key = _render_key(cache["key"], context, unresolved_spec.get("item", {}), eval_budget)
-        values = {"key": key, "declared outputs": body.get("outputs")}
+        values = {"key": key, "declared outputs": [body.get("outputs"), body.get("temporary")]}
         if "environment" in body:  # No template can put the installed packages into the key.
             values["environment"] = _get_relevant_value("environment", body["environment"])
         if "function" in body and unresolved_spec["kind"] == TaskKind.JOB:
