@@ -274,6 +274,7 @@ class SchedulerHarness:
         """The worker instances that were told to exit because another instance has the same name."""
         self._heartbeat_requested: list[FakeWorker] = []
         self._file_requests: list[tuple[str, Dispatch]] = []
+        self._helper_grants: dict[AttemptRef, ClaimGrant | None] = {}
         self.homes: list[int | None] = []
         self.alerts: list[Alert] = []
         self.effects = PostCommitActions()
@@ -347,9 +348,9 @@ class SchedulerHarness:
     def _answer_file_request(self, routing_key: str, dispatch: Dispatch) -> None:
         eligible = (worker for worker in self.workers.values() if worker.kind == dispatch.task_kind)
         worker = self.workers.get(routing_key.removeprefix("worker.")) or next(eligible)
+        self._helper_grants[dispatch.ref] = None
         self.deliver(worker.claim(dispatch))
-        for grant in [grant for grant in worker.grants if grant.ref == dispatch.ref]:
-            worker.grants.remove(grant)
+        if grant := self._helper_grants.pop(dispatch.ref):
             self.deliver(worker.report(grant, output=answer_file_request(dispatch)))
 
     def rebalance_limits(self) -> None:
@@ -421,8 +422,10 @@ class SchedulerHarness:
                 )
             case SchedulerReplyToWorker():
                 worker = self.workers.get(message.routing_key.removeprefix("worker."))
+                self._helper_grants |= {grant.ref: grant for grant in body.grants if grant.ref in self._helper_grants}
+                others = [grant for grant in body.grants if grant.ref not in self._helper_grants]
                 if worker is not None:
-                    worker.receive(body)
+                    worker.receive(body.model_copy(update={"grants": others}))
             case HeartbeatRequest():
                 # Only workers that the scheduler has never seen answer automatically. For the others, the test decides
                 # who is alive.

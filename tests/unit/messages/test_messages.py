@@ -133,7 +133,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "run-file-request/1": {
         "run": RUN_IDS,
         "project": st.just("default"),
-        "worker": SENDER["worker"],
+        "action": st.just("read"),
         "path": TEXTS,
         "start": COUNTS,
         "token": TOKENS,

@@ -107,7 +107,7 @@ def test_job_gets_the_outputs_of_all_upstream_jobs_in_dependency_order(
 
 
 def test_iterations_pass_files_to_each_other_but_not_on_if_the_loop_fails() -> None:
-    driver = FileDriver({"a": job(repeat={"max": 2, "until": "output"}), "b": job(needs=["a"], join="all_done")})
+    driver = FileDriver({"a": job(repeat={"max": 2, "until": "output == 1"}), "b": job(needs=["a"], join="all_done")})
     driver.perform_all()
     assert driver.seen == {"a": ["a"], "b": []}
 
