@@ -17,6 +17,7 @@ import pytest
 
 from tests.support.servers.process import list_descendants
 from tests.support.servers.sshd import SshServer
+from tests.support.staging import store_directory, write_outputs
 from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -57,11 +58,11 @@ def other_sshd(sshd: SshServer, tmp_path_factory: pytest.TempPathFactory) -> Ite
 
 
 class StagingTestbed:
-    """A run directory, and one data directory each on this host and on the SSH hosts."""
+    """The files of a run in `run`, and one data directory each on this host and on the SSH hosts."""
 
     def __init__(self, directory: Path, client: Path, hosts: dict[str, str], *, small: Path | None = None) -> None:
         self.site = SiteLayout("here", directory / "site")
-        self.run = self.site.get_run_dir(RUN)
+        self.run, self.incoming = directory / "run", self.site.get_run_dir(RUN) / ".staging/0"
         self.places = {name: directory / name for name in ("file", *hosts)}
         for location in (self.run, *self.places.values()):
             location.mkdir(parents=True)
@@ -82,12 +83,13 @@ class StagingTestbed:
     async def stage(self, source: str, to: str, **more: Json) -> dict[str, Json]:
         dispatch = Dispatch(
             run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
-            body={"items": [{"from": source, "to": to, **more}]},
+            body={"items": [{"from": source, "to": to, **more}]}, layers=[store_directory(self.site, self.run)],
         )  # fmt: skip
         self.assignment = AssignedAttempt(
             dispatch, self.site, "", InstanceId("b"), None, lambda _stream, text, _missing=0: self.printed.append(text)
         )
         output = await StageExecutor(self.transfers).execute(self.assignment)
+        write_outputs(self.site, self.assignment.files, self.run)
         assert isinstance(output, dict)
         return output
 
@@ -176,12 +178,11 @@ async def test_files_and_directories_are_copied_between_hosts(testbed: StagingTe
 
 async def test_symlink_in_place_of_run_directory_is_not_followed(testbed: StagingTestbed, tmp_path: Path) -> None:
     write(testbed.places["file"], {"data/a": b"a"})
-    testbed.run.rmdir()
-    testbed.run.symlink_to(tmp_path / "one")
-    for source, to in ((f"{testbed.urls['file']}/data/", "in/"), ("in/", f"{testbed.urls['file']}/out/")):
-        with pytest.raises(TaskFailedError, match="symbolic link") as failed:
-            await testbed.stage(source, to)
-        assert failed.value.cause is FailureCause.REJECTED
+    testbed.site.runs_dir.mkdir(parents=True)
+    testbed.site.get_run_dir(RUN).symlink_to(tmp_path / "one")
+    with pytest.raises(TaskFailedError, match="symbolic link") as failed:
+        await testbed.stage(f"{testbed.urls['file']}/data/", "in/")
+    assert failed.value.cause is FailureCause.REJECTED
     assert not read(tmp_path / "one")
 
 
@@ -248,7 +249,9 @@ async def test_large_file_transfer_resumes_after_restart(
     source, to = f"{urls[start]}/large".removeprefix("./"), f"{urls[end]}/arrived".removeprefix("./")
     more: dict[str, Json] = {"sha256": hashlib.sha256(data).hexdigest()} if end == "run" else {}
     monkeypatch.setattr("asyncssh.SFTPClient.supports_remote_copy", False)
-    await cut_off(asyncio.create_task(testbed.stage(source, to, **more)), places[end])
+    await cut_off(
+        asyncio.create_task(testbed.stage(source, to, **more)), testbed.incoming if end == "run" else places[end]
+    )
 
     written = []
     for arrival in (IncomingFile, ResumableSftpFile):
@@ -277,10 +280,10 @@ async def test_partial_file_with_wrong_content_does_not_corrupt_large_file(
     (testbed.places["one"] / "large").write_bytes(data)
     sha256 = hashlib.sha256(data).hexdigest()
     source = TransferSourceFile("large", unread, len(data), sha256=sha256)
-    arrival = IncomingFile(source, confine_path(testbed.run, "arrived"), staged=False)
+    arrival = IncomingFile(source, confine_path(testbed.incoming, "arrived"), staged=False)
     arrival.write(os.urandom(5_000_000))
     arrival.close()
-    assert len(read(testbed.run)) == 1
+    assert len(read(testbed.incoming)) == 1
     await testbed.stage(f"{testbed.urls['one']}/large", "arrived", sha256=sha256)
     assert read(testbed.run) == {"arrived": data}
 
@@ -332,7 +335,8 @@ async def test_directory_transfer_resumes_after_disconnect(
     write(places[start] / "data", {f"{number:03}": os.urandom(50_000) for number in range(300)})
     source, to = f"{urls[start]}/data/".removeprefix("./"), f"{urls[end]}/new/".removeprefix("./")
     moving = asyncio.create_task(testbed.stage(source, to))
-    await wait_until(lambda: len([path for path in places[end].rglob("*") if path.is_file()]) > 30)
+    arriving = testbed.incoming if end == "run" else places[end]
+    await wait_until(lambda: len([path for path in arriving.rglob("*") if path.is_file()]) > 30)
     for pid in list_descendants(sshd.process.pid):
         with suppress(OSError):
             os.kill(pid, signal.SIGKILL)

@@ -2,47 +2,53 @@
 
 from __future__ import annotations
 
-import errno
 import os
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.staging import store_directory, write_outputs
 from tests.support.transfers import open_transfers
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.task_kinds import TaskKind
-from warrener.fs import job_files
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.sensors import SensorCheck
 from warrener.transfers import receiver
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener_plugins.testing.transfers import read_file
 from warrener_services.data_staging.executor import StageExecutor
 
-RUN = RunId("0123456789abcdef")
+RUN, LATER_RUN = RunId("0123456789abcdef"), RunId("0123456799abcdef")
 
 
 class Testbed:
-    """A project, and a run directory with some outputs."""
+    """A project, and the outputs of a run in `run_dir`."""
 
     __test__ = False
 
     def __init__(self, root: Path) -> None:
         self.root, self.site, self.project = root, SiteLayout("here", root / "site"), root / "shared/project"
-        self.run_dir, self.results = self.site.get_run_dir(RUN), self.project / "results"
+        self.run_dir, self.results = root / "outputs", self.project / "results"
         self.project.mkdir(parents=True)
         write(self.run_dir, {"calls/a.vcf": "a", "calls/b.vcf": "b", "plots/q.svg": "q", "plots/q.log": "log"})
         self.settings: dict[str, Any] = {"trust_workflow_directories": True}
 
-    async def stage(self, **body: Any) -> Any:
+    async def stage(self, run: RunId = RUN, **body: Any) -> Any:
         dispatch = Dispatch(
-            run=RUN, n=0, attempt=1, task_name="t", workflow="w", task_kind=TaskKind.STAGE,
-            body={"directory": str(self.project), **body},
+            run=run, n=0, attempt=1, task_name="t", workflow="w", task_kind=TaskKind.STAGE,
+            body={"directory": str(self.project), **body}, layers=[store_directory(self.site, self.run_dir)],
         )  # fmt: skip
-        assignment = AssignedAttempt(dispatch, self.site, "", InstanceId("b"), None, lambda *_: None)
-        return await StageExecutor(open_transfers(self.site, **self.settings)).execute(assignment)
+        self.assignment = AssignedAttempt(dispatch, self.site, "", InstanceId("b"), None, lambda *_: None)
+        async with open_transfers(self.site, **self.settings) as transfers:
+            output = await StageExecutor(transfers).execute(self.assignment)
+        write_outputs(self.site, self.assignment.files, self.run_dir)
+        return output
 
 
 def write(directory: Path, files: dict[str, str]) -> None:
@@ -60,38 +66,82 @@ def testbed(tmp_path: Path) -> Testbed:
     return Testbed(tmp_path)
 
 
-async def test_publish_replaces_only_files_that_differ_and_never_links(testbed: Testbed) -> None:
+async def test_publish_replaces_only_files_that_differ_and_keeps_only_inner_links(testbed: Testbed) -> None:
     write(testbed.results, {"calls/a.vcf": "a", "calls/b.vcf": "x", "notes": "mine"})
     (testbed.run_dir / "calls/latest.vcf").symlink_to("b.vcf")
+    (testbed.run_dir / "calls/log").symlink_to("../plots/q.log")
     before = (testbed.results / "calls/a.vcf").stat()
     output = await testbed.stage(publish={"files": ["calls/", "plots/*.svg", "of-a-skipped-task"]})
-    published = {"calls/a.vcf": "a", "calls/b.vcf": "b", "calls/latest.vcf": "b", "plots/q.svg": "q"}
+    published = {
+        "calls/a.vcf": "a",
+        "calls/b.vcf": "b",
+        "calls/latest.vcf": "b",
+        "calls/log": "log",
+        "plots/q.svg": "q",
+    }
     assert read(testbed.results) == published | {"notes": "mine"}
     assert ([file["path"] for file in output["files"]], output["directory"]) == ([*published], str(testbed.results))
     after = (testbed.results / "calls/a.vcf").stat()
     assert (after.st_ino, after.st_mtime_ns) == (before.st_ino, before.st_mtime_ns)
-    assert all(not (testbed.results / name).is_symlink() for name in published)
+    assert [name for name in published if (testbed.results / name).is_symlink()] == ["calls/latest.vcf"]
+    (backup,) = (testbed.project / ".warrener/backups").iterdir()
+    assert read(backup) == {"calls/b.vcf": "x"}
+    assert testbed.assignment.warning == f"moved your version of calls/b.vcf to {backup}/"
     assert all((testbed.results / name).stat().st_nlink == 1 for name in published)
 
 
-async def test_full_disk_leaves_all_earlier_results(testbed: Testbed, monkeypatch: pytest.MonkeyPatch) -> None:
-    def copy_range(source: int, target: int, *_: int) -> None:
-        if os.pread(source, 1, 0) == b"b":
-            raise OSError(errno.ENOSPC, "No space left on device")
-        os.write(target, b"a")
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [
+        ("calls/{{ item }}.vcf", {"calls/a.vcf"}),
+        ("calls/{{ params.name }}.vcf", {"calls/a.vcf", "calls/b.vcf"}),
+        ("calls/{{ run.id }}.vcf", {"calls/a.vcf", "calls/b.vcf"}),
+    ],
+)
+async def test_only_outputs_that_are_named_after_their_run_outlive_it(
+    testbed: Testbed, output: str, expected: set[str]
+) -> None:
+    task = (
+        {"for_each": [1], "outputs": output, "shell": "true"}
+        if "item" in output
+        else {"outputs": output, "shell": "true"}
+    )
+    definition = WorkflowDefinition.parse(
+        {"workflow": "w", "params": {"name": ""}, "publish": "calls/", "tasks": {"t": task}}
+    )
+    for run in (RUN, LATER_RUN):
+        await testbed.stage(run, **definition.plan({"name": run}, run=RunAttributes(run, "owner")).tasks[-1].spec)
+        (testbed.run_dir / "calls/b.vcf").unlink(missing_ok=True)
+    assert read(testbed.results).keys() == expected
 
-    write(testbed.results, earlier := {"calls/a.vcf": "old", "calls/b.vcf": "old"})
-    monkeypatch.setattr(job_files, "try_reflink", lambda *_: False)
-    monkeypatch.setattr(job_files, "_copy_range", copy_range)
-    with pytest.raises(TaskFailedError, match="No space left"):
-        await testbed.stage(publish={"files": ["calls"]})
-    assert read(testbed.results) == earlier
+
+async def test_bucket_follows_the_same_rules(testbed: Testbed, bucket) -> None:
+    async def list_objects() -> dict[str, bytes]:
+        async with open_transfers(testbed.site, **testbed.settings) as transfers:
+            s3 = transfers.load("s3")
+            urls = [file.path for file in await s3.list_files(bucket.url) if "published.json" not in file.path]
+            return {
+                re.sub(r".*/r/(\.warrener/backups/)[^/]*/|.*/r/", r"\1", url): await read_file(s3, url) for url in urls
+            }
+
+    testbed.settings["stage_roots"], publish = bucket.url, {"to": f"{bucket.url}/r", "files": ["calls/"]}
+    bucket.write("r/calls/a.vcf", b"mine")
+    bucket.write("r/calls/notes", b"notes")
+    await testbed.stage(publish=publish)
+    assert "moved your version of calls/a.vcf" in testbed.assignment.warning
+    (testbed.run_dir / "calls/b.vcf").rename(testbed.run_dir / "calls/c.vcf")
+    assert (await testbed.stage(LATER_RUN, publish=publish))["leftovers"] == ["calls/notes"]
+    write(testbed.run_dir, {"calls/a.vcf": "older", "calls/d.vcf": "older"})
+    await testbed.stage(RUN, publish=publish)
+    assert f"the newer run {LATER_RUN}" in testbed.assignment.warning
+    assert await list_objects() == {
+        ".warrener/backups/calls/a.vcf": b"mine", "calls/a.vcf": b"a", "calls/c.vcf": b"b", "calls/notes": b"notes",
+    }  # fmt: skip
 
 
 @pytest.mark.parametrize("body", [
     {"publish": {"files": ["calls"], "to": "out"}},
     {"publish": {"files": ["calls"], "to": "../../outside"}},
-    {"publish": {"files": ["leak"]}},
     {"items": [{"from": "file:out/secret", "to": "x"}]},
     {"items": [{"from": "calls/a.vcf", "to": "file:out/x"}]},
     {"items": [{"from": "file:secret", "to": "x"}], "directory": "ROOT/outside"},
@@ -103,7 +153,6 @@ async def test_directory_gives_no_access_outside_roots_of_fleet(testbed: Testbed
     testbed.settings = {"stage_roots": [testbed.root / "shared"]}
     write(testbed.root, {"outside/secret": "secret", "shared/secret": "in the root", "shared/project/secret": "other"})
     (testbed.project / "out").symlink_to(testbed.root / "outside")
-    (testbed.run_dir / "leak").symlink_to(testbed.root / "outside/secret")
     if body.get("directory"):
         body = body | {"directory": body["directory"].replace("ROOT", str(testbed.root))}
     with pytest.raises(TaskFailedError) as failed:

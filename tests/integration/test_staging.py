@@ -15,6 +15,8 @@ import pytest
 
 from tests.support.mail_server import CertificateAuthority
 from tests.support.plugins import register_plugin
+from tests.support.run_files import read_outputs
+from tests.support.staging import UPSTREAM_TASK, store_directory
 from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
@@ -23,8 +25,11 @@ from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import TaskKind
+from warrener.files.base import MissingContentError
+from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import Layer
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.transfers.base import SensorFileStatus
 from warrener.worker.executor import AssignedAttempt
@@ -33,7 +38,6 @@ from warrener_services.data_staging.transfers.file import FileUrlTransfer
 from warrener_services.data_staging.transfers.http import HttpTransfer
 
 RUN = RunId("0123456789abcdef")
-OTHER_RUN = RunId("0123456789abcdeg")
 
 
 @pytest.fixture
@@ -60,10 +64,10 @@ def open_in_workflow(site: SiteLayout, directory: Path, **settings: object) -> F
     return transfer.for_workflow(str(directory), None)
 
 
-def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str]) -> AssignedAttempt:
+def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str], **fields: object) -> AssignedAttempt:
     dispatch = Dispatch(
         run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
-        body={"items": items, "directory": str(site.root.with_name("open"))},
+        body={"items": items, "directory": str(site.root.with_name("open"))}, **fields,
     )  # fmt: skip
     return AssignedAttempt(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
 
@@ -149,30 +153,13 @@ async def test_root_may_be_symlink(site: SiteLayout, directory: Path) -> None:
         await fetch_file(transfer, url, site.get_run_dir(RUN) / "a")
 
 
-async def test_run_can_read_only_its_own_run_directory(site: SiteLayout, directory: Path) -> None:
-    for run in (RUN, OTHER_RUN):
-        site.get_run_dir(run).mkdir(parents=True)
-        (site.get_run_dir(run) / "a").write_bytes(b"a")
-    transfer = open_in_workflow(site, directory)
-    to = site.get_run_dir(RUN) / "b"
-    await fetch_file(transfer, f"file:{site.get_run_dir(RUN)}/a", to)
+async def test_site_directory_cannot_be_read(site: SiteLayout, directory: Path) -> None:
+    site.get_run_dir(RUN).mkdir(parents=True)
+    (site.get_run_dir(RUN) / "a").write_bytes(b"a")
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
-        await fetch_file(transfer, f"file:{site.get_run_dir(OTHER_RUN)}/a", to)
-
-
-async def test_run_cannot_read_other_runs_of_its_project(site: SiteLayout) -> None:
-    for run in (RUN, OTHER_RUN):
-        site.get_run_dir(run, "lab").mkdir(parents=True)
-        (site.get_run_dir(run, "lab") / "a").write_bytes(b"a")
-
-    async def stage_from(run: RunId) -> None:
-        task = assignment(site, [{"from": f"file:{site.get_run_dir(run, 'lab')}/a", "to": "b"}], [])
-        task.dispatch = task.dispatch.model_copy(update={"project": "lab"})
-        await StageExecutor(open_transfers(site)).execute(task)
-
-    await stage_from(RUN)
-    with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
-        await stage_from(OTHER_RUN)
+        await fetch_file(
+            open_in_workflow(site, directory), f"file:{site.get_run_dir(RUN)}/a", site.get_run_dir(RUN) / "b"
+        )
 
 
 async def test_directory_and_fifo_sources_are_rejected_with_clear_error(site: SiteLayout, directory: Path) -> None:
@@ -423,8 +410,8 @@ async def test_stage_task_transfers_in_and_out_and_reports_files(
 ) -> None:
     (directory / "in.bin").write_bytes(b"x" * 48_200)
     web.pages["/page"] = FakeResponse(b"page")
-    site.get_run_dir(RUN).mkdir(parents=True)
-    (site.get_run_dir(RUN) / "result").write_bytes(b"result")
+    (upstream := directory.with_name("upstream")).mkdir()
+    (upstream / "result").write_bytes(b"result")
     printed: list[str] = []
     executor = StageExecutor(open_transfers(site, stage_roots=(directory,), stage_hosts=("127.0.0.1",)))
     items: list[dict[str, Json]] = [
@@ -433,8 +420,11 @@ async def test_stage_task_transfers_in_and_out_and_reports_files(
         {"from": "result", "to": f"file:{directory}/out/result"},
     ]
     for _ in range(2):
-        output = await executor.execute(assignment(site, items, printed))
-    assert output["directory"] == str(site.get_run_dir(RUN))
+        output = await executor.execute(
+            task := assignment(site, items, printed, layers=[store_directory(site, upstream)])
+        )
+    assert read_outputs(site, task.files) == {"data/in.bin": "x" * 48_200, "page": "page"}
+    assert [path for path in (*site.runs_dir.rglob("*"), *site.work_dir.rglob("*")) if path.is_file()] == []
     assert output["files"][0]["path"] == "data/in.bin"
     assert output["files"][0]["size_bytes"] == 48_200
     assert output["files"][2] == {
@@ -475,14 +465,53 @@ async def test_broken_plugin_affects_only_its_scheme(
     await executor.execute(assignment(site, [{"from": "file:a", "to": "a"}], []))
 
 
-async def test_input_cache_holds_only_remote_files(site: SiteLayout, directory: Path, web: WebServer) -> None:
-    (directory / "a").write_bytes(b"local")
+async def test_download_with_checksum_is_repeated_only_if_its_project_lacks_it(
+    site: SiteLayout, web: WebServer
+) -> None:
+    digest, executor = (
+        hashlib.sha256(b"remote").hexdigest(),
+        StageExecutor(open_transfers(site, stage_hosts="127.0.0.1")),
+    )
+
+    async def download(project: str = "default") -> dict[str, str]:
+        task = assignment(site, [{"from": web.url("/b"), "to": "b", "sha256": digest}], [], project=project)
+        await executor.execute(task)
+        return read_outputs(site, task.files, project=project)
+
     web.pages["/b"] = FakeResponse(b"remote")
-    local, remote = (hashlib.sha256(data).hexdigest() for data in (b"local", b"remote"))
-    transfers = open_transfers(site, stage_roots=(directory,), stage_hosts="127.0.0.1", input_cache_size="1MB")
-    items = [{"from": "file:a", "to": "a", "sha256": local}, {"from": web.url("/b"), "to": "b", "sha256": remote}]
-    await StageExecutor(transfers).execute(assignment(site, items, []))
-    assert [file.stem for file in site.input_cache_dir.iterdir()] == [remote]
+    await download()
+    assert [file.read_bytes() for file in site.input_cache_dir.iterdir()] == [b"remote"]
+    web.pages["/b"] = FakeResponse(b"unread")
+    assert await download() == {"b": "remote"}
+    with pytest.raises(TaskFailedError, match="was expected"):
+        await download("other")
+    del web.pages["/b"]
+    with pytest.raises(TaskFailedError, match="404"):
+        await download()
+    web.pages["/b"] = FakeResponse(b"remote")
+    (stored := open_store(site, "default").get_path(digest)).chmod(0o600)
+    stored.write_bytes(b"damage")
+    assert await download() == {"b": "remote"}
+
+
+async def test_iterations_add_to_the_files_of_their_task(site: SiteLayout, directory: Path) -> None:
+    executor, layers = StageExecutor(open_transfers(site, stage_roots=(directory,))), []
+    for name in "ab":
+        (directory / name).write_text(name)
+        await executor.execute(task := assignment(site, [{"from": f"file:{name}", "to": name}], [], layers=layers))
+        layers = [Layer(0, task.files.outputs)]
+    assert read_outputs(site, task.files) == {"a": "a", "b": "b"}
+
+
+async def test_outgoing_file_must_be_an_output_with_content(site: SiteLayout, directory: Path) -> None:
+    (directory / "a").write_text("a")
+    executor, layers = StageExecutor(open_transfers(site, stage_roots=(directory,))), [store_directory(site, directory)]
+    with pytest.raises(TaskFailedError, match="not among the outputs"):
+        await executor.execute(assignment(site, [{"from": "b", "to": "file:c"}], [], layers=layers))
+    open_store(site, "default").delete([hashlib.sha256(b"a").hexdigest()])
+    with pytest.raises(MissingContentError) as missing:
+        await executor.execute(assignment(site, [{"from": "a", "to": "file:c"}], [], layers=layers))
+    assert missing.value.tasks == [UPSTREAM_TASK]
 
 
 async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Path, web: WebServer) -> None:
@@ -494,7 +523,7 @@ async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Pa
     ]
     with pytest.raises(TaskFailedError, match="no such file"):
         await executor.execute(assignment(site, items, []))
-    assert not (site.get_run_dir(RUN) / "slow").exists()
+    assert not [path for path in site.root.rglob("*") if path.is_file()]
 
 
 @pytest.mark.parametrize(("source", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
@@ -597,7 +626,6 @@ async def test_two_items_with_same_destination_are_rejected(
         (directory / name).mkdir()
         (directory / name / "x").write_text(name)
     (directory / "d").mkdir()
-    (site.get_run_dir(RUN) / "d").mkdir(parents=True)
     items = [{"from": f"file:{source}", "to": to.replace("ROOT", str(directory))} for source, to in (first, second)]
     with pytest.raises(TaskFailedError, match="two items have the destination"):
         await StageExecutor(open_transfers(site, stage_roots=(directory,))).execute(assignment(site, items, []))

@@ -65,7 +65,7 @@ class PublishResult(NamedTuple):
         if self.backups:
             places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in self.backups.items()}
             names = format_names([*self.backups])
-            warnings.append(f"moved {names}, which Warrener had not written that way, to {format_names([*places])}")
+            warnings.append(f"moved your version of {names} to {format_names([*places])}")
         if self.superseded:
             warnings.append(
                 f"did not publish {format_names([*self.superseded])}, because the newer run "

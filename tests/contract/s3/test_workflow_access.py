@@ -15,8 +15,8 @@ from tests.support.transfers import open_transfers
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import get_input_path
+from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener.maintenance.site_cleanup import list_cached_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.s3.client import S3Client, S3Object, split_url
 from warrener_plugins.s3.transfer import S3Transfer
@@ -51,6 +51,7 @@ async def test_no_operation_leaves_the_roots_or_enters_the_storage(site, roots, 
         for operation in (
             *(s3.stat, s3.match, s3.list_files, s3.build_manifest, s3.has_directory),
             lambda url: s3.compute_checksums(url, [""]),
+            lambda url: s3.delete([url]),
             lambda url: read_file(s3, url),
             lambda url: s3.store(make_source(b""), url),
         ):
@@ -87,23 +88,23 @@ async def test_key_that_cannot_be_a_path_fails_the_listing(key):
 
 async def test_jobs_share_a_download_until_it_or_its_object_changes(site, bucket):
     spec, old, new = JobSpec(argv=["true"], inputs=[f"{bucket.url}/a"]), b"o" * 2**20, b"n" * 2**20
-    site.work_dir.mkdir()
     async with UrlInputFetcher(site, SiteSettings(stage_roots=bucket.url)) as fetcher:
 
-        async def fetch(attempt):
-            inputs = await fetcher.add_to([], spec, site.work_dir / attempt, lambda _: None)
-            return next(path for file, path, *_ in inputs if file.kind == "file")
+        async def fetch():
+            entries = await fetcher.download(spec, store, lambda _: None)
+            return store.get_path(entries[0].key)
 
+        store = open_store(site, "default")
         with pytest.raises(TaskFailedError, match=f"the job's input {bucket.url}/a does not exist"):
-            await fetch("0")
+            await fetch()
         bucket.write("a", old)
-        first = await fetch("1")
-        assert first.samefile(await fetch("2"))
-        assert len(list_cached_inputs(site)) == 1
-        first.write_bytes(new)
-        assert (await fetch("3")).read_bytes() == old
+        first = (await fetch()).stat()
+        assert (await fetch()).stat().st_ctime_ns == first.st_ctime_ns
+        (stored := await fetch()).chmod(0o600)
+        stored.write_bytes(new)
+        assert (await fetch()).read_bytes() == old
         bucket.write("a", new)
-        assert (await fetch("4")).read_bytes() == new
+        assert (await fetch()).read_bytes() == new
 
 
 async def test_inputs_wait_for_the_server(site, bucket, monkeypatch):
@@ -113,10 +114,9 @@ async def test_inputs_wait_for_the_server(site, bucket, monkeypatch):
 
     reasons, spec = [], JobSpec(argv=["true"], inputs=[f"{bucket.url}/a"])
     bucket.write("a", b"a")
-    site.work_dir.mkdir()
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     monkeypatch.setattr("warrener_plugins.s3.transfer.S3Client", partial(S3Client, retry_delays_s=()))
     async with UrlInputFetcher(site, SiteSettings(stage_roots=bucket.url)) as fetcher:
-        assert await fetcher.add_to([], spec, site.work_dir / "1", report_wait)
+        assert await fetcher.download(spec, open_store(site, "default"), report_wait)
     assert "is unavailable" in reasons[0]
     assert not reasons[-1]

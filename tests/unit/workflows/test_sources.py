@@ -15,6 +15,7 @@ from warrener.client.workflow_files import load_workflow_file
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.files.manifest import Entry, FileView, Manifest
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.command_words import CommandWord, list_script_words
 from warrener.workflows.glob_items import list_glob_items
@@ -241,10 +242,20 @@ def test_sources_include_what_a_task_may_read_after_another_task(project: Path, 
 def test_glob_of_produced_files_ignores_left_over_source_files(project: Path, output: str, expected: list[str]) -> None:
     tasks = {"split": {"outputs": output, "shell": "true"}, "t": {"for_each": "data/{s}.fq", "shell": "true"}}
     glob = GlobListingSpec(**load_workflow(save(project, tasks)).plan({}, run=RUN).tasks[1].spec["for_each"]["glob"])
-    (project.parent / "run/data").mkdir(parents=True)
-    (project.parent / "run/data/C.fq").touch()
-    items = list_glob_items(glob, project.parent / "run", LocalAccess(trusts_workflows=True))
+    items = list_glob_items(
+        glob, FileView([(0, Manifest([Entry("data/C.fq", "file")]))]), LocalAccess(trusts_workflows=True)
+    )
     assert [*items] == [f"data/{name}.fq" for name in expected]
+
+
+def test_glob_matches_outputs_code_and_sources_except_those_that_a_task_removed(project: Path, tmp_path: Path) -> None:
+    (tmp_path / "code/data").mkdir(parents=True)
+    (tmp_path / "code/data/C.fq").touch()
+    glob = GlobListingSpec(pattern="data/{s}.fq", in_run=True, directory=str(project))
+    upstream = FileView([(0, Manifest([Entry("data/A.fq", "removed"), Entry("data/D.fq/part", "file")]))])
+    assert [*list_glob_items(glob, upstream, LocalAccess(trusts_workflows=True), tmp_path / "code").values()] == [
+        *"BCD"
+    ]
 
 
 def test_named_file_that_a_concurrent_task_writes_is_not_taken_from_directory(project: Path) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, make_job_worker, submit_run
+from tests.support.staging import store_directory, write_outputs
 from tests.support.transfers import open_transfers
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
@@ -23,6 +24,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.sdk.serialization import Decoder, Encoder
 from warrener.sdk.storage import ValueStore
@@ -52,7 +54,7 @@ class MapReaderRun:
     def begin(self, text: str, each: dict[str, Any] = FILE, closing: tuple[str, ...] = (), **tasks: Any) -> None:
         tasks = {"list": call(), "each": call(for_each=each, **ITEM), **tasks}
         self.run = submit_run(self.harness, tasks, params={"end": "mes"}, **{"finally": list(closing)})
-        self.file = self.site.get_run_dir(self.run) / "names"
+        self.file = self.site.root / "outputs/names"
         self.file.parent.mkdir(parents=True)
         self.file.write_text(text)
         finish_call(self.harness, self.call_worker, "list", output="na")
@@ -61,11 +63,13 @@ class MapReaderRun:
     def read_page(self) -> ReportBatch:
         dispatch = self.harness.last_dispatch("each[]")
         grant = self.harness.grant(self.stager, dispatch)
+        dispatch = dispatch.model_copy(
+            update={"layers": [store_directory(self.site, self.site.root / "outputs"), *dispatch.layers]}
+        )
         assignment = AssignedAttempt(dispatch, self.site, grant.token, self.stager.instance_id, None, discard_log)
         try:
-            return self.stager.report(
-                grant, output=asyncio.run(StageExecutor(open_transfers(assignment.site)).execute(assignment))
-            )
+            output = asyncio.run(StageExecutor(open_transfers(assignment.site)).execute(assignment))
+            return self.stager.report(grant, output=output, files=assignment.files)
         except TaskFailedError as error:
             return self.stager.report(grant, AttemptOutcome.FAILED, cause=error.cause, message=str(error))
 
@@ -172,11 +176,9 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
 @pytest.mark.parametrize(
     ("make", "description"),
     [
-        (lambda _: None, "No such file"),
-        (os.mkfifo, "is a pipe"),
-        (Path.mkdir, "it is a directory"),
-        (lambda file: file.symlink_to("/etc/passwd"), "is a symbolic link"),
-        (lambda file: (file.parent.rmdir(), file.parent.symlink_to("/etc")), "is a symbolic link"),
+        (lambda _: None, "no upstream task has this file"),
+        (Path.mkdir, "no upstream task has this file"),
+        (lambda file: file.symlink_to("names"), "no upstream task has this file"),
         (lambda file: (file.touch(), os.truncate(file, MAX_ITEM_FILE_BYTES + 1)), "bytes, and the maximum is"),
         (lambda file: file.write_text("1" * 70_000), "line 1 has more than"),
         (lambda file: file.write_bytes(b'1\n\n"\xff"'), "line 3 is not JSON"),
@@ -345,7 +347,7 @@ def test_stored_result_is_mapped_and_gathered_by_reference(
     for_each, _ = build_for_each(Source.for_result("list"), ConstantStore())
     gather = {"function": "m:f", "kwargs": {"all": build_argument(Source.for_result("each"), ConstantStore())}}
     reading.run = submit_run(harness, {"list": call(), "each": call(for_each=for_each, **ITEM), "all": gather})
-    store = ValueStore(reading.site.get_run_dir(reading.run) / ".values", sync=False)
+    store = ValueStore(tmp_path / "outputs/.values", sync=False)
     items = [(n, "x" * (5_000 if n % 400 == 0 else 10)) for n in range(size)]
     finish_call(harness, worker, "list", output=Encoder(store).encode(items))
     harness.advance(seconds=1)
@@ -368,4 +370,6 @@ def test_stored_result_is_mapped_and_gathered_by_reference(
         page = harness.transact(partial(build_output_page, task=task, start=start))
         text, start = text + page.text, page.next
     assert (reference["task"], reference["value"]) == ("each", sha256(text.encode()).hexdigest())
+    (layer,) = harness.last_dispatch("all").layers
+    write_outputs(reading.site, TaskFiles(layer.manifest), tmp_path / "outputs")
     assert [item for item, _ in Decoder(store).decode(json.loads(text))] == items
