@@ -356,7 +356,6 @@ def read_item_page(file: BinaryIO, cursor: ItemFileCursor, digest: str, *, is_js
                 break
             items.append(item)
         start, number = start + len(line), number + 1
-    _check_file_version(file, version)
     return ItemFilePage(
         items=items,
         next=ItemFileCursor(start_bytes=start, line=number, version=version) if available_bytes < 0 else None,
