@@ -196,6 +196,22 @@ def test_undeclared_files_code_and_an_ssh_target(fleet: Fleet, sshd: SshServer, 
     assert "1 cached" in fleet.call(tmp_path, "run", "w.yaml", "--dir", "code", "--dry-run")
 
 
+def test_checkpoint_outlives_the_disk_of_its_worker(fleet: Fleet, tmp_path: Path) -> None:
+    script = f"""cd $WARRENER_CHECKPOINT
+        [ $WARRENER_ATTEMPT = 1 ] && mkdir .deep && echo saved >.deep/state && ln -s .deep/state latest && exit 85
+        touch {tmp_path}/resumed; until [ -e {tmp_path}/go ]; do sleep 0.2; done
+        echo $WARRENER_ATTEMPT $WARRENER_RESUME $(cat latest) >$OLDPWD/out"""
+    run = fleet.client.submit({"workflow": "w", "tasks": {"a": {"shell": script, "checkpoint": {"exit": 85}}}})
+    try:
+        wait_until_sync((tmp_path / "resumed").exists, timeout_s=200)
+        fleet.lose_disk("jobs")
+    finally:
+        (tmp_path / "go").touch()
+    fleet.start("jobs")
+    run.result(timeout=200)
+    assert fleet.read(run.id, "out") == "3 1 saved\n"
+
+
 def test_job_worker_builds_its_own_copy_of_an_environment(fleet: Fleet) -> None:
     run = fleet.run({"a": {"pip": [], "shell": "python -c 'import sys; print(sys.prefix)' > prefix"}})
     assert "/disks/jobs/envs/" in fleet.read(run, "prefix")

@@ -27,7 +27,7 @@ from warrener.targets.provider import TargetProvider
 from warrener.worker.environment_executor import EnvironmentTaskExecutor, report_wait
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.confinement import check_dispatch
-from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
+from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec
 
 _MAX_REMEMBERED_COPIES = 1_000
 
@@ -55,12 +55,14 @@ class StoredEnvironments:
             await self._storage.write(key, dump_json(request).encode())
         return output
 
-    async def use_own_copy(self, assignment: AssignedAttempt, original: EnvironmentTaskOutput) -> None:
+    async def use_own_copy(self, assignment: AssignedAttempt) -> None:
         """Change a job's dispatch so that it uses this worker's copy of its environment, and build that if necessary.
 
         Raises:
             TaskFailedError: If the copy cannot be built, or has other packages.
         """
+        if (original := assignment.parse_spec(JobSpec).environment) is None or original.manager == "modules":
+            return
         dispatch, key = assignment.dispatch, _get_key(assignment.dispatch.project, original)
         copy = self._copies.get((dispatch.run, key))
         if copy is None or not await run_in_thread(Path(copy["path"], copy["details"]["stamp"]).exists):

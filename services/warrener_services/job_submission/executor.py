@@ -47,6 +47,7 @@ from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.command_words import list_stderr_targets
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.checkpoints import StoredCheckpoints
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.inherited_env import InheritedEnv
 from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
@@ -132,6 +133,7 @@ class JobExecutor:
         self._is_remote = not files.host.is_local
         self._inherited_env = InheritedEnv(inherit_all=inherit_env, is_remote=self._is_remote)
         self._functions = FunctionJobs(files, remote_python)
+        self._checkpoints = StoredCheckpoints(files)
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._lost: dict[AttemptRef, JobLost] = {}
         """The batch jobs that were lost while no worker monitored them."""
@@ -178,6 +180,7 @@ class JobExecutor:
         support = await self._functions.list_support(dispatch, spec, report) if spec.function else ()
         env = await self._inherited_env.get(dispatch, report)
         mounts = await self._files.stage(assignment, assignment.parse_spec(JobSpec), env, report, support)
+        await self._checkpoints.restore(assignment, report)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
         if job.container is None:
@@ -192,9 +195,8 @@ class JobExecutor:
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         self._report_initial_status(assignment)
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
-        built = assignment.parse_spec(JobSpec).environment if self._environments else None
-        if self._environments and built and built.manager != "modules" and assignment.ref not in self._handles:
-            await self._environments.use_own_copy(assignment, built)
+        if self._environments is not None and assignment.ref not in self._handles:
+            await self._environments.use_own_copy(assignment)
         job = await self._prepare(assignment)
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
@@ -227,6 +229,7 @@ class JobExecutor:
                 await _await_uninterrupted(self._finish(handle, log_follower, progress))
             assignment.usage = _build_usage(ended, job)
             if isinstance(ended, JobLost) or ended.stop_reason is not None or ended.error is not None:
+                await _await_uninterrupted(self._checkpoints.save(assignment, partial(report_wait, assignment)))
                 raise
             # The job had already finished, perhaps while this host was suspended, so report its result anyway.
         except Exception:
@@ -270,6 +273,7 @@ class JobExecutor:
     ) -> None:
         """Keep what a failed job has written, and look for a hint. If its errors went to a file, log its end."""
         spec = assignment.parse_spec(JobSpec)
+        await self._checkpoints.save(assignment, partial(report_wait, assignment))
         failed = await self._files.keep_failed(assignment, [] if errors else list_stderr_targets(spec.argv, spec.env))
         for name, text in failed.tails.items():
             if lines := redactor.redact_text(text).strip().splitlines():

@@ -99,6 +99,12 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
     return replace(ended, error=last.removeprefix(SETUP_ERROR_PREFIX)), others
 
 
+def get_checkpoint_dir(site: SiteLayout, dispatch: Dispatch) -> Path:
+    """Return the directory in which an attempt finds and saves its checkpoint."""
+    run_dir = site.get_run_dir(dispatch.run, dispatch.project)
+    return run_dir / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt)
+
+
 def build_job(
     dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path, *, site: SiteLayout
 ) -> Job:
@@ -119,7 +125,7 @@ def build_job(
     if dispatch.progress:
         task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
     if spec.checkpoint is not None:
-        task_env[CHECKPOINT_ENV_VAR] = str(run_dir / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
+        task_env[CHECKPOINT_ENV_VAR] = str(get_checkpoint_dir(site, dispatch))
     commands, after = {}, spec.after
     for step, command in (("before", spec.before), ("main", spec), ("after", after)):
         if command is not None:
