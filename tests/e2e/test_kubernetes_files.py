@@ -139,10 +139,11 @@ def test_jobs_without_declared_files_pass_on_their_changes(project: Project) -> 
     tasks = {
         "a": {"shell": "echo local >log; touch old; mkdir empty", "target": "local"},
         "b": {"shell": "sh tool.sh >>log; rm old; seq 100000 >empty/numbers; ln -s log link", "needs": ["a"]},
-        "c": {"shell": "test ! -e old && tail -1 empty/numbers >>link", "needs": ["b"], "target": "local"},
+        "c": {"shell": "test ! -e old && tail -1 empty/numbers >>link", "needs": ["b"]},
+        "d": {"shell": "cp log result", "needs": ["c"], "outputs": ["result"], "target": "local"},
     }
-    project.run(tasks=tasks, publish=["log"])
-    assert (project / "results/log").read_text() == "local\ntool\n100000\n"
+    project.run(tasks=tasks, publish=["result"])
+    assert (project / "results/result").read_text() == "local\ntool\n100000\n"
 
 
 def test_failures_are_explained_and_leave_their_files(project: Project) -> None:
