@@ -1,4 +1,4 @@
-"""A scheduler, a gateway and a job worker's cache code in one process, for testing incremental runs on real files."""
+"""A scheduler, a gateway and a job worker's files in one process, for testing incremental runs on real files."""
 
 from __future__ import annotations
 
@@ -8,23 +8,28 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
-from warrener_services.job_submission.file_stager import JobFileStager
-
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import make_job_worker
 from warrener.api.tasks import TaskView
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import RunId
+from warrener.core.ids import InstanceId, RunId
+from warrener.files.base import MissingContentError
+from warrener.files.requests import FileRequestHandler
+from warrener.files.run_files import SiteFiles
+from warrener.files.workspace import Workspace
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.work_directory import remove_stale_outputs
-from warrener.messages.cache import CACHE_ATTEMPT_FIELD, TEMPORARY_FIELD
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import AttemptOutcome
 from warrener.transfers.local_access import LocalAccess
-from warrener.worker.temporary_outputs import run_temporary_request
+from warrener.worker.attempt_runner import discard_log
+from warrener.worker.code_fetcher import CodePackageFetcher
+from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.job_submission.job_files import JobFiles
+from warrener_services.job_submission.local_host import LocalJobHost
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 
 class CacheHarness(EventsHarness):
@@ -37,6 +42,8 @@ class CacheHarness(EventsHarness):
         during_job: Called with each job's dispatch after the job has read its inputs.
         inherited_env: The variables that jobs inherit from the worker.
     """
+
+    answers_file_requests = False
 
     def __init__(self, directory: Path) -> None:
         self.project, self.site = directory / "project", SiteLayout("local", directory / "site")
@@ -51,16 +58,14 @@ class CacheHarness(EventsHarness):
     def restart_worker(self) -> None:
         """Forget everything that the worker has only in memory."""
         access = LocalAccess(trusts_workflows=True)
-        self._stager = JobFileStager(None, self.site, access=access)  # type: ignore[arg-type]
-        self._handler = ResultCacheFileHandler(self.site, self._stager, self.inherited_env)
-        self._prober = CacheProber(
-            self.site, access, self._stager.code_fetcher, self.inherited_env, self._stager.url_inputs
-        )
+        host, code_fetcher = LocalJobHost(self.site, access), CodePackageFetcher(self.site.packages_dir, "")
+        self._files = JobFiles(host, SiteFiles(self.site), access, code_fetcher, UrlInputFetcher(self.site))
 
     @property
     def gateway(self) -> GatewayContext:
         gateway = super().gateway
-        gateway.probe_cache = self._prober.probe
+        gateway.files = FileRequestHandler(self._files.stores)
+        gateway.examine_jobs = lambda _queue, _env_id, request: self._files.examine(request, self.inherited_env)
         return gateway
 
     def write(self, name: str, text: str) -> None:
@@ -80,25 +85,17 @@ class CacheHarness(EventsHarness):
         """Execute attempts until none is left, and return the same as `run`."""
         ran = []
         while attempts := self.list_in_flight():
-            ran += [
-                attempt
-                for attempt in attempts
-                if attempt.task_kind == "job" and CACHE_ATTEMPT_FIELD not in attempt.body
-            ]
+            ran += [attempt for attempt in attempts if attempt.task_kind == "job" and FILES_FIELD not in attempt.body]
             self.execute(attempts)
         return {attempt.task_name: self.get_task(attempt.run, attempt.n).cache_miss for attempt in ran}
 
     def execute(self, attempts: list[Dispatch]) -> None:
         for attempt in attempts:
             worker = self.job_worker if attempt.task_kind == "job" else self.worker
-            if attempt.stale_outputs:
-                run_dir = self.site.get_run_dir(attempt.run)
-                remove_stale_outputs(self.site.work_dir, attempt.run, run_dir, attempt.stale_outputs)
-            report = asyncio.run(self._execute(attempt)) if attempt.task_kind == "job" else {}
-            if TEMPORARY_FIELD in attempt.body:
-                report = {"output": run_temporary_request(self.site, attempt)}
+            grant = attempt if attempt.token else self.grant(worker, attempt)
+            report = asyncio.run(self._execute(attempt))
             outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED
-            self.deliver(worker.report(attempt if attempt.token else self.grant(worker, attempt), outcome, **report))
+            self.deliver(worker.report(grant, outcome, **report))
         self.settle()
 
     def dry_run(self, tasks: Any, top: Any = None, **request: Any) -> dict[str, Any]:
@@ -109,31 +106,31 @@ class CacheHarness(EventsHarness):
         return {task.name: task for task in self.client.list_tasks(run).tasks}
 
     def get_output_path(self, name: str, run: RunId | None = None) -> Path:
-        return self.site.get_run_dir(run or self.last_run) / name
+        """Return the path of a file in a run's directory, after bringing that up to date."""
+        return Path(self.client.get_run_directory(run or self.last_run).path or self.site.runs_dir) / name
 
     def compute_content(self, dispatch: Dispatch, inputs: list[tuple[str, bytes]]) -> str:
         """Return what a job writes to its outputs, given the names and contents of its inputs."""
         return hashlib.sha256(repr((dispatch.body["argv"], inputs)).encode()).hexdigest()
 
     async def _execute(self, dispatch: Dispatch) -> dict[str, Any]:
-        run_dir = self.site.get_run_dir(dispatch.run)
         try:
-            if dispatch.stale_outputs:
-                remove_stale_outputs(self.site.work_dir, dispatch.run, run_dir, dispatch.stale_outputs)
-            if CACHE_ATTEMPT_FIELD in dispatch.body:
-                return {"output": await self._handler.run(dispatch)}
-            return await self._run_job(dispatch)
+            if FILES_FIELD not in dispatch.body:
+                return await self._run_job(dispatch) if dispatch.task_kind == "job" else {}
+            if (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:
+                return {"output": await self._files.answer(dispatch, request.queries, self.inherited_env, print)}
+            return {"output": await self._files.open(dispatch).handle(request)}
         except TaskFailedError as error:
-            return {"cause": error.cause, "message": str(error)}
+            missing = error.tasks if isinstance(error, MissingContentError) else None
+            return {"cause": error.cause, "message": str(error), "output": missing, "files": None}
         finally:
-            await self._stager.clean_up(dispatch.ref)
+            Workspace(self.site, dispatch.ref, dispatch.project).remove()
 
     async def _run_job(self, dispatch: Dispatch) -> dict[str, Any]:
         spec = JobSpec.model_validate(dispatch.body)
-        if not spec.declares_files:
-            return {}
-        await self._stager.stage_inputs(dispatch, spec)
-        directory = self._stager.get_work_dir(dispatch.ref)
+        assignment = AssignedAttempt(dispatch, self.site, "0" * 32, InstanceId("b1"), None, discard_log)
+        await self._files.stage(assignment, spec, self.inherited_env, print)
+        directory = self._files.get_job_dir(dispatch, spec)
         seen = [
             (str(path.relative_to(directory)), path.read_bytes()) for path in directory.rglob("*") if path.is_file()
         ]
@@ -144,8 +141,5 @@ class CacheHarness(EventsHarness):
             with (directory / name).open("w") as file:
                 file.write(digest)
                 file.truncate(int(spec.env.get("SIZE", len(digest))))
-        if dispatch.recreates is not None:
-            return {"output": await self._stager.put_back_outputs(dispatch, spec)}
-        is_cacheable = await self._handler.are_inputs_unchanged(dispatch)
-        await self._stager.commit_outputs(dispatch, spec.outputs)
-        return {"is_uncacheable": not (is_cacheable and await self._handler.record_outputs(dispatch, None))}
+        await self._files.collect(assignment, spec, print)
+        return {"files": assignment.files, "is_uncacheable": assignment.is_uncacheable}

@@ -282,6 +282,16 @@ class RunFiles:
         if damaged:
             raise MissingContentError(damaged[0].path, {entry.task for entry in damaged})
 
+    async def list_deleted(self, layers: Sequence[Layer]) -> list[int]:
+        """Return the tasks of those layers that have a temporary output which is in no store that can be reached."""
+        manifests = await self.load_manifests({layer.manifest for layer in layers})
+        files = [e._replace(task=one.task) for one in layers for e in manifests.get(one.manifest, ()) if e.tag]
+        absent, tasks = await run_in_thread(self.local.find_missing, {entry.key for entry in files}), set[int]()
+        for store, group in self._group_by_store(entry for entry in files if entry.key in absent):
+            keys = absent if store is None else await store.find_missing({entry.key for entry in group})
+            tasks.update(entry.task for entry in group if entry.key in keys)
+        return sorted(tasks)
+
     async def _delete_temporary(self, manifest: str) -> None:
         """Delete the temporary outputs that a manifest lists, here and in the stores that received them."""
         found = (await self.load_manifests([manifest])).get(manifest, Manifest())

@@ -96,6 +96,8 @@ class InputDigests(MessageModel):
     missing: list[int] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
     problem: MessageText = ""
+    is_task_error: bool = False
+    """Whether `problem` would make the job fail, as a missing input does."""
 
 
 class MergeRequest(MessageModel):

@@ -33,6 +33,7 @@ class RunFileRequest(MessageBody):
     - `view` makes the directory of `run` show the files of `layers`.
     - `inputs` answers the first few `queries`.
     - `glob` lists the items of a map.
+    - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
     - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.
     """
 
@@ -41,7 +42,7 @@ class RunFileRequest(MessageBody):
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
-    action: Literal["read", "view", "inputs", "glob", "remember"]
+    action: Literal["read", "view", "inputs", "glob", "deleted", "remember"]
     run: RunIdText | None = None
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
@@ -104,4 +105,5 @@ class RunFileResponse(MessageBody):
     lost: AbsentFiles = AbsentFiles()
     """The files that are no longer stored."""
     answers: list[InputDigests] = Field(default=[])
+    tasks: list[int] = Field(default=[], max_length=MAX_DRY_RUN_TASKS)
     items: list[Json] | None = Field(default=None, max_length=MAX_DRY_RUN_TASKS + 1)

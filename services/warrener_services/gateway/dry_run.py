@@ -1,9 +1,9 @@
 """Predicts which tasks of a run would run and which are cached, without storing or running anything.
 
 The tasks are visited in dependency order, on the assumption that each one that runs succeeds. Joins, conditions, items,
-templates, cache keys and miss reasons all come from the functions that the scheduler uses. A cached task provides its
-output and the digests of its files to the tasks after it. A task that would run provides neither, so whatever uses them
-*depends on* it.
+templates, layers, input digests, cache keys and miss reasons all come from the functions that real runs use. A cached
+task provides its output and its manifest to the tasks after it. A task that would run provides neither, so whatever
+uses them *depends on* it. The lookups of tasks that do not depend on each other are done together.
 """
 
 from __future__ import annotations
@@ -13,16 +13,20 @@ import json
 import re
 import sys
 from bisect import bisect_left, insort
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from graphlib import TopologicalSorter
-from typing import Any
+from itertools import count
+from typing import Any, NamedTuple
+
+from pydantic import ValidationError
 
 from warrener.api.runs import DryRunAction, DryRunTaskView
 from warrener.core.errors import ConflictError, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, NO_RESULT_REASON, TaskState
 from warrener.core.timezones import SECOND
@@ -34,12 +38,12 @@ from warrener.events.cache_keys import (
     CacheKey,
     compute_cache_key,
     compute_task_id,
-    has_output_files,
-    needs_input_digests,
     render_cached_spec,
 )
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
-from warrener.fs.job_files import has_overlap, may_overlap
+from warrener.files.layers import DependencyGraph
+from warrener.files.manifest import matches_glob
+from warrener.messages.files import InputDigests, InputQuery, Layer, parse_task_files
 from warrener.messages.run_files import MAX_DRY_RUN_TASKS
 from warrener.scheduling.joins import (
     ON_EACH,
@@ -50,6 +54,7 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
+from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
@@ -72,6 +77,7 @@ from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.sources import may_create_any_file
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import CACHE_OFF_REASON
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.targets_config import apply_targets
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template
@@ -80,6 +86,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _ANY_FILE = "*"
+_MAX_LOOKUPS_PER_READ = 200
 _TARGET_DIGEST = re.compile(r"-[0-9a-f]{8}$")
 """The part of a generated target name that changes with the batch options, which do not affect environments."""
 _NO_WORKER_REASON = "no job worker responded, and only a worker can read its files; see `warrener workers`"
@@ -93,9 +100,10 @@ class _Prediction:
         state: Its final state, or None if that is not known.
         output: Its output as JSON, or None if only running it can tell.
         entry: The cache entry that it would use.
-        writes: The paths and patterns that it would write in the run directory.
+        writes: The paths and patterns that it would write.
         is_repeatable: Whether it runs every time, but usually with the same result, as a stage task does.
         reads: The paths and patterns that it would read, or nothing if they are not known.
+        layer: The manifest of the outputs in `entry`, if it has any.
         missing: Its temporary outputs, if a cache hit would come without them.
         producers: The tasks and items whose temporary outputs it may read.
     """
@@ -110,8 +118,21 @@ class _Prediction:
     writes: Sequence[str] = ()
     is_repeatable: bool = False
     reads: Sequence[str] = ()
+    layer: Layer | None = None
     missing: Sequence[str] = ()
     producers: Sequence[_Prediction] = ()
+
+
+class _Lookup(NamedTuple):
+    """A cached task or item whose inputs are all known. The lookup fills in its prediction."""
+
+    prediction: _Prediction
+    task: TaskPlan
+    spec: Mapping[str, Any]
+    body: dict[str, Json]
+    results: TaskResults
+    tickets: Mapping[str, Sequence[str]]
+    layers: list[Layer]
 
 
 @dataclass(slots=True)
@@ -120,12 +141,10 @@ class _TaskOutcome:
 
     Attributes:
         predictions: One for each item if `items` is known, and otherwise one for the whole task.
-        ancestors: A bit for each task upstream of this one.
     """
 
     predictions: list[_Prediction]
     items: Sequence[Json] | None = None
-    ancestors: int = 0
 
     @property
     def state(self) -> TaskState | None:
@@ -133,6 +152,22 @@ class _TaskOutcome:
             return self.predictions[0].state
         states = {item.state for item in self.predictions}
         return TaskState.FAILED if states & {TaskState.FAILED, TaskState.UPSTREAM_FAILED} else TaskState.SUCCEEDED
+
+
+@dataclass(slots=True)
+class _Upstream:
+    """The files upstream of a task. An item gets `layers[0]`, its own item of `followed[0]`, `layers[1]`, and so on.
+
+    Attributes:
+        whole: The upstream tasks that are not followed item by item.
+        followed: The items of each of the others, and whether an edge leads from there to the task.
+        writers: The results of `_WriterIndex.find` so far.
+    """
+
+    whole: set[int]
+    layers: list[list[Layer]]
+    followed: list[tuple[Sequence[_Prediction], bool]]
+    writers: dict[tuple[str, ...], list[_Prediction]] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -148,7 +183,7 @@ class _WriterIndex:
                 insort(self.prefixes, prefix)
             self.by_prefix.setdefault(prefix, []).append((pattern, n, prediction))
 
-    def find(self, inputs: Sequence[str], ancestors: int) -> list[_Prediction]:
+    def find(self, inputs: Sequence[str], upstream: Collection[int]) -> list[_Prediction]:
         """Return the predictions of the upstream tasks and items that may write one of these inputs."""
         found: dict[_Prediction, None] = {}
         for name in inputs:
@@ -158,17 +193,22 @@ class _WriterIndex:
             ]
             for prefix in (*(own[:length] for length in range(len(own))), *longer):
                 for pattern, n, prediction in self.by_prefix.get(prefix, ()):
-                    if ancestors >> n & 1 and _may_overlap(pattern, name):
+                    if n in upstream and _may_overlap(pattern, name):
                         found[prediction] = None
         return [*found]
 
 
 def _may_overlap(first: str, second: str) -> bool:
-    """Return whether two paths or patterns, one of which begins like the other, may refer to the same file."""
-    if "*" not in first or "*" not in second:
-        return first == _ANY_FILE or has_overlap([first], [second]) or has_overlap([second], [first])
-    ends = first.rpartition("*")[2], second.rpartition("*")[2]
-    return first.count("/") != second.count("/") or ends[0].endswith(ends[1]) or ends[1].endswith(ends[0])
+    """Return whether two paths or patterns may refer to the same file, or one may be inside the other."""
+
+    def may_match(one: str, other: str) -> bool:
+        if "*" not in one or "*" not in other:
+            return matches_glob(one, other) or matches_glob(other, one)
+        starts = sorted((name.partition("*")[0] for name in (one, other)), key=len)
+        ends = sorted((name.rpartition("*")[2] for name in (one, other)), key=len)
+        return starts[1].startswith(starts[0]) and ends[1].endswith(ends[0])
+
+    return _ANY_FILE in (first, second) or all(map(may_match, first.split("/"), second.split("/")))
 
 
 async def predict_tasks(
@@ -185,7 +225,7 @@ async def predict_tasks(
     Raises:
         ConflictError: If the run has more than `MAX_DRY_RUN_TASKS` tasks and items.
     """
-    dry_run = _DryRun(gateway, run, SiteFileClient(gateway, run.project))
+    dry_run = _DryRun(gateway, run, SiteFileClient(gateway, run.project, run.env_id))
     await _RunPredictor(dry_run, definition, plan).predict()
     return [DryRunTaskView.from_row(prediction) for prediction in dry_run.listed]
 
@@ -196,9 +236,13 @@ class _DryRun:
 
     gateway: GatewayContext
     root: RunRow
-    probes: SiteFileClient
+    files: SiteFileClient
     listed: list[_Prediction] = field(default_factory=list)
     computed: dict[str, _Prediction] = field(default_factory=dict)
+    near: RunRow | None = None
+    """The run that holds the latest hit. Its site has the manifests."""
+    numbers: Iterator[int] = field(default_factory=count)
+    """Numbers the layers. Map items have no task numbers yet."""
 
 
 class _RunPredictor:
@@ -213,28 +257,77 @@ class _RunPredictor:
         self._numbers = {task.name: task.n for task in plan.tasks}
         self._outcomes: dict[int, _TaskOutcome] = {}
         self._writers = _WriterIndex()
+        """Has the tasks and items that would run, or may."""
+        self._graph = DependencyGraph(
+            {task.n: task.spec.get("for_each", {}) if task.is_unresolved else {} for task in plan.tasks},
+            [(need, task.n, task.conditions.get(need)) for task in plan.tasks for need in task.needs],
+            [task.n for task in plan.tasks if task.policy.is_finally],
+        )
+        self._lookups: list[_Lookup] = []
+        self._upstream: _Upstream | None = None
+        self._has_results = False
 
     async def predict(self) -> None:
-        tasks = self._plan.tasks
-        order = TopologicalSorter({task.n: task.needs for task in tasks}).static_order()
-        for task in sorted((tasks[n] for n in order), key=lambda task: task.policy.is_finally):
+        gateway, where = self._dry_run.gateway, {"project": self._dry_run.root.project, "workflow": self._plan.name}
+        self._has_results = bool(await gateway.read(lambda tx: tx.events.results.count(1, **where)))
+        unfinished: dict[int, TaskPlan] = {}
+        for task in (self._plan.tasks[n] for n in self._graph.positions):
+            if task.policy.is_finally or not unfinished.keys().isdisjoint(task.needs):
+                await self._finish(unfinished)
             if task.name == PUBLISH_TASK_NAME:  # Warrener adds this task, and the summary of a run omits it too.
                 self._outcomes[task.n] = _TaskOutcome([_Prediction(task.name, "run")])
-                continue
-            if is_environment_task(task.name):
-                output = await self._dry_run.gateway.read(partial(self._find_built_environment, task))
+            elif is_environment_task(task.name):
+                output = await gateway.read(partial(self._find_built_environment, task))
                 built = _Prediction("its environment, which is new", "run", output=output, is_repeatable=True)
                 self._outcomes[task.n] = _TaskOutcome([built])
-                continue
-            ancestors = sum(1 << n for n in self._outcomes) if task.policy.is_finally else 0
-            for need in task.needs:
-                ancestors |= self._outcomes[need].ancestors | 1 << need
-            outcome = self._outcomes[task.n] = await self._predict_task(task, ancestors)
-            outcome.ancestors = ancestors
+            else:
+                self._upstream = None
+                self._outcomes[task.n], unfinished[task.n] = await self._predict_task(task), task
+        await self._finish(unfinished)
+
+    async def _finish(self, tasks: dict[int, TaskPlan]) -> None:
+        """Complete the predictions for some tasks that do not depend on each other, and then clear `tasks`."""
+        lookups, self._lookups = self._lookups, []
+        for queue in dict.fromkeys(lookup.task.scheduling_key.task_queue for lookup in lookups):
+            await self._look_up([lookup for lookup in lookups if lookup.task.scheduling_key.task_queue == queue], queue)
+        for task in tasks.values():
+            outcome = self._outcomes[task.n]
             for index, prediction in enumerate(outcome.predictions):
-                self._writers.add(task.n, prediction)
+                if prediction.entry is None and prediction.state in (None, TaskState.SUCCEEDED):
+                    self._writers.add(task.n, prediction)
                 prediction.producers = self._list_producers(task, None if outcome.items is None else index)
                 _predict_recreation(prediction)
+        tasks.clear()
+
+    def _get_upstream(self, task: TaskPlan) -> _Upstream:
+        """Return the upstream files of the task that is being predicted. All its items share this."""
+        if self._upstream is None:
+            self._upstream, layers = _Upstream(set(), [], []), list[Layer]()
+            for n, is_whole, is_direct in self._graph.list_upstream(task.n):
+                outcome = self._outcomes[n]
+                if is_whole or outcome.items is None:
+                    self._upstream.whole.add(n)
+                    layers += (one.layer._replace(is_direct=is_direct) for one in outcome.predictions if one.layer)
+                else:
+                    self._upstream.layers.append(self._dry_run.files.pack(layers))
+                    self._upstream.followed.append((outcome.predictions, is_direct))
+                    layers = []
+            self._upstream.layers.append(self._dry_run.files.pack(layers))
+        return self._upstream
+
+    def _list_layers(self, task: TaskPlan, index: int | None, reads: Sequence[str]) -> list[Layer] | _Prediction:
+        """Return the layers of a task or item, or an upstream one that may write what it reads and is not cached."""
+        upstream = self._get_upstream(task)
+        if (key := tuple(reads)) not in upstream.writers:
+            upstream.writers[key] = self._writers.find(reads, upstream.whole)
+        layers, writers = [*upstream.layers[0]], [*upstream.writers[key]]
+        for (items, is_direct), following in zip(upstream.followed, upstream.layers[1:], strict=True):
+            for item in () if index is None else items[index : index + 1]:
+                layers += [item.layer._replace(is_direct=is_direct)] if item.layer else []
+                is_read = any(_may_overlap(written, name) for written in item.writes for name in reads)
+                writers += [item] if is_read and item.entry is None else []
+            layers += following
+        return min(writers, key=_is_uncertain) if writers else layers
 
     def _find_built_environment(self, task: TaskPlan, tx: Transaction) -> str | None:
         """Return the output that an env task had in a recent run. Its environment is assumed to exist still."""
@@ -274,18 +367,16 @@ class _RunPredictor:
         self._dry_run.listed.append(prediction)
         return prediction
 
-    async def _predict_task(self, task: TaskPlan, ancestors: int) -> _TaskOutcome:
+    async def _predict_task(self, task: TaskPlan) -> _TaskOutcome:
         name = self._prefix + task.name
         spec = task.spec if task.is_unresolved else {"task_numbers": {}, "template": task.spec}
         if (blocked := self._join(task, name)) is not None:
             return _TaskOutcome([self._add(blocked)])
         if "for_each" not in spec:
-            return _TaskOutcome([await self._predict_one(task, name, spec, ancestors)])
+            return _TaskOutcome([await self._predict_one(task, name, spec)])
         results, pending = self._get_results(spec)
         try:
-            found = _check_when(name, spec, results, pending) or await self._list_items(
-                task, name, results, pending, ancestors
-            )
+            found = _check_when(name, spec, results, pending) or await self._list_items(task, name, results, pending)
             if isinstance(found, _Prediction):
                 return _TaskOutcome([self._add(found)])
             fields, context = spec["for_each"], build_context(spec, results)
@@ -297,7 +388,7 @@ class _RunPredictor:
         except (TaskFailedError, TemplateError) as error:
             return _TaskOutcome([self._add(_predict_failure(name, error))])
         predictions = [
-            await self._predict_one(task, f"{name}[{key}]", build_item_spec(spec, item), ancestors, index)
+            await self._predict_one(task, f"{name}[{key}]", build_item_spec(spec, item), index)
             for index, (key, item) in enumerate(zip(keys, found, strict=True))
         ]
         return _TaskOutcome(predictions, found)
@@ -349,7 +440,7 @@ class _RunPredictor:
         return results, pending
 
     async def _list_items(
-        self, task: TaskPlan, name: str, results: TaskResults, pending: Mapping[str, _Prediction], ancestors: int
+        self, task: TaskPlan, name: str, results: TaskResults, pending: Mapping[str, _Prediction]
     ) -> Sequence[Json] | _Prediction:
         """Return the items of a map, or a prediction for the whole map if they are not known."""
         fields = task.spec["for_each"]
@@ -365,35 +456,35 @@ class _RunPredictor:
         elif pending:
             source = next(iter(pending.values())).name
         else:
-            return await self._resolve_items(task, name, build_context(task.spec, results), ancestors)
+            return await self._resolve_items(task, name, build_context(task.spec, results))
         return _predict_unlisted(task, name, f"its items depend on {source}")
 
     async def _resolve_items(
-        self, task: TaskPlan, name: str, context: Mapping[str, Json], ancestors: int
+        self, task: TaskPlan, name: str, context: Mapping[str, Json]
     ) -> Sequence[Json] | _Prediction:
         """Evaluate the list of a map, or let a worker list the matches of its glob."""
         fields, budget = task.spec["for_each"], TemplateOutputBudget(TemplateCostBudget(), MAX_ITEMS_CHARS)
         if (glob := fields.get("glob")) is not None:
             pattern = str(compile_template(glob["pattern"]).render(context, budget))
-            writers = self._writers.find([to_star_pattern(pattern)], ancestors) if glob.get("in_run") else []
-            if (uncached := next((item for item in writers if item.entry is None), None)) is not None:
-                return _predict_unlisted(task, name, f"its items depend on {uncached.name}")
-            holders = [item.entry.holder for item in writers if item.entry is not None]
+            layers = self._list_layers(task, None, [to_star_pattern(pattern)]) if glob.get("in_run") else []
+            if isinstance(layers, _Prediction):
+                return _predict_unlisted(task, name, f"its items depend on {layers.name}")
             try:
-                response = await self._dry_run.probes.probe(
-                    task.scheduling_key.task_queue, holders, glob={**glob, "pattern": pattern}
-                )
+                response = await self._dry_run.files.request(
+                    self._dry_run.near, task.scheduling_key.task_queue,
+                    action="glob", layers=layers, glob={**glob, "pattern": pattern},
+                )  # fmt: skip
             except NoWorkerError:
                 return _predict_unlisted(task, name, _NO_WORKER_REASON)
             if response.items is None:
-                if response.is_task_error and not self._may_files_appear(task, ancestors):
-                    return _predict_failure(name, response.problem)
-                return _predict_unlisted(task, name, response.problem)
+                if response.is_unreachable or self._may_files_appear(task):
+                    return _predict_unlisted(task, name, response.error)
+                return _predict_failure(name, response.error)
             fields = {**fields, "over": response.items}
         return resolve_items(fields, context, budget)
 
     async def _predict_one(
-        self, task: TaskPlan, name: str, spec: Mapping[str, Any], ancestors: int, index: int | None = None
+        self, task: TaskPlan, name: str, spec: Mapping[str, Any], index: int | None = None
     ) -> _Prediction:
         """Predict a task that is not a map, or the item with the given index."""
         await asyncio.sleep(0)  # A large map must not keep the gateway from serving other requests.
@@ -417,20 +508,14 @@ class _RunPredictor:
                 return await self._predict_child_run(task, name, spec, body)
             if "cache" not in spec.get("data", ()):
                 prediction = _Prediction(name, "run", f"not cacheable: {_explain_uncached(task, spec)}")
-            elif isinstance(body, _Prediction):
-                prediction = await self._check_earlier_result(name, spec) or _predict_dependent(name, body)
             else:
-                prediction = await self._check_earlier_result(name, spec) or await self._look_up(
-                    task, name, spec, body, results=results, ancestors=ancestors, index=index
-                )
-        except NoWorkerError:
-            prediction = _Prediction(name, "unknown", _NO_WORKER_REASON)
+                prediction = await self._start_lookup(task, name, spec, body, results=results, index=index)
         except (TaskFailedError, InvalidWorkflowError) as error:
             return self._add(_predict_failure(name, error))
         prediction.writes = _list_written_paths(
             task.kind, spec["template"], None if isinstance(body, _Prediction) else body
         )
-        prediction.reads = () if isinstance(body, _Prediction) else body.get("inputs", ())
+        prediction.reads = () if isinstance(body, _Prediction) else _list_read_paths(task.kind, body)
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
         return self._add(prediction)
 
@@ -451,83 +536,117 @@ class _RunPredictor:
         await _RunPredictor(self._dry_run, child, child_plan, f"{name}/", [caller, *self._callers]).predict()
         return _Prediction(name, "run")  # It is listed as its tasks. Its output contains the ID of the child run.
 
-    async def _check_earlier_result(self, name: str, spec: Mapping[str, Any]) -> _Prediction | None:
-        """Return the prediction for a cached task that would run whatever its key is, so that no files must be read."""
-        root = self._dry_run.root
-        if root.force:
-            return _Prediction(name, "run", FORCED_REASON)
-        if spec["data"]["cache"]["scope"] != "task":
-            return None
-        task_id = compute_task_id(spec, spec["template"], root, self._callers)
-        if task_id in self._dry_run.computed:  # The map has two equal items.
-            return _predict_dependent(name, self._dry_run.computed[task_id])
-        if await self._dry_run.gateway.read(lambda tx: tx.events.results.count(1, task_id=task_id)):
-            return None
-        return self._dry_run.computed.setdefault(task_id, _Prediction(name, "run", NO_RESULT_REASON))
-
-    async def _look_up(
-        self, task: TaskPlan, name: str, spec: Mapping[str, Any], body: dict[str, Json], *,
-        results: TaskResults, ancestors: int, index: int | None,
+    async def _start_lookup(
+        self, task: TaskPlan, name: str, spec: Mapping[str, Any], body: dict[str, Json] | _Prediction, *,
+        results: TaskResults, index: int | None,
     ) -> _Prediction:  # fmt: skip
-        """Compute the key of a cached task, and predict the result of its lookup."""
-        dry_run, cache, is_hashed = self._dry_run, spec["data"]["cache"], needs_input_digests(spec, body)
+        """Return the prediction for a cached task. If that depends on its key, `_finish` fills it in."""
+        dry_run, cache = self._dry_run, spec["data"]["cache"]
+        if dry_run.root.force:
+            return _Prediction(name, "run", FORCED_REASON)
+        if cache["scope"] == "task" and not self._has_results:  # No file needs to be read.
+            task_id, own = (
+                compute_task_id(spec, dry_run.root, self._callers),
+                _Prediction(name, "run", NO_RESULT_REASON),
+            )
+            first = dry_run.computed.setdefault(task_id, own)  # A map may have two equal items.
+            return own if first is own else _predict_dependent(name, first)
         after = {
             need: [item for item in self._list_upstream(task, need, index) if item.state is not TaskState.SKIPPED]
             for need in cache.get("after", ())
         }
-        writers = self._writers.find(body.get("inputs", ()), ancestors) if is_hashed else []
-        if uncached := [item for items in (writers, *after.values()) for item in items if item.entry is None]:
-            return _predict_dependent(name, min(uncached, key=lambda item: item.is_repeatable or item.action != "run"))
-        files: Mapping[str, str] = {}
-        if is_hashed:
-            task_id = compute_task_id(spec, body, dry_run.root, self._callers)
-            previous = await dry_run.gateway.read(lambda tx: tx.events.get_latest_result(task_id))
-            response = await dry_run.probes.probe(
-                task.scheduling_key.task_queue,
-                [item.entry.holder for item in writers if item.entry is not None],
-                near=None if previous is None else previous.holder.run,
-                job=body,
-                is_fast=cache["inputs"] == "fast",
-            )
-            if response.inputs is None:
-                if response.is_task_error and not self._may_files_appear(task, ancestors):
-                    return _predict_failure(name, response.problem)
-                return _Prediction(name, "unknown", response.problem)
-            files = response.inputs.files
+        blockers = [item for items in after.values() for item in items if item.entry is None]
+        found = (
+            body if isinstance(body, _Prediction) else self._list_layers(task, index, _list_read_paths(task.kind, body))
+        )
+        if isinstance(found, _Prediction) or blockers:
+            task_id = compute_task_id(spec, dry_run.root, self._callers)
+            blocker = min([found, *blockers] if isinstance(found, _Prediction) else blockers, key=_is_uncertain)
+            if cache["scope"] == "task" and not await dry_run.gateway.read(
+                lambda tx: tx.events.get_latest_result(task_id)
+            ):
+                return _Prediction(name, "run", NO_RESULT_REASON)
+            return _predict_dependent(name, blocker)
+        assert not isinstance(body, _Prediction)
         tickets = {need: [item.entry.ticket for item in items if item.entry] for need, items in after.items()}
-        key = compute_cache_key(
-            spec, body, results, dry_run.root,
-            callers=self._callers, files=files, upstream=tickets, eval_budget=TemplateCostBudget(),
-        )  # fmt: skip
-        if key.digest in dry_run.computed:
-            return _predict_dependent(name, dry_run.computed[key.digest])
-        prediction = await dry_run.gateway.read(lambda tx: self._read_entry(tx, name, key, cache))
-        if prediction.entry is not None and has_output_files(task.kind, body):
-            temporary, holder = body.get("temporary", []), prediction.entry.holder
-            response = await dry_run.probes.probe(
-                task.scheduling_key.task_queue, [holder], temporary=temporary, checks_image=not body.get("environment")
+        self._lookups.append(_Lookup(own := _Prediction(name, "unknown"), task, spec, body, results, tickets, found))
+        return own
+
+    async def _look_up(self, lookups: Sequence[_Lookup], queue: str) -> None:
+        """Fill in the predictions for some cached tasks of one queue."""
+        dry_run, read = self._dry_run, self._dry_run.gateway.read
+        queries = [
+            InputQuery(n=n, job=one.body, layers=one.layers, is_fast=one.spec["data"]["cache"]["inputs"] == "fast")
+            for n, one in enumerate(lookups)
+            if one.task.kind is TaskKind.JOB
+        ]
+        if queries and dry_run.near is None:
+            task_id = compute_task_id(lookups[0].spec, dry_run.root, self._callers)
+            dry_run.near = await read(lambda tx: _load_holder(tx, tx.events.get_latest_result(task_id)))
+        try:
+            answers = {answer.n: answer for answer in await dry_run.files.query_inputs(queries, queue, dry_run.near)}
+        except NoWorkerError:
+            answers = {query.n: InputDigests(n=query.n, problem=_NO_WORKER_REASON) for query in queries}
+
+        def predict(start: int, tx: Transaction) -> None:
+            for n, lookup in enumerate(lookups[start : start + _MAX_LOOKUPS_PER_READ], start):
+                found, own = self._predict_lookup(tx, lookup, answers.get(n) or InputDigests(n=n)), lookup.prediction
+                own.action, own.reason, own.depends_on = found.action, found.reason, found.depends_on
+                own.state, own.output, own.entry = found.state, found.output, found.entry
+                if own.entry is not None and (manifest := parse_task_files(own.entry.files).outputs):
+                    own.layer = Layer(next(dry_run.numbers), manifest)
+
+        for start in range(0, len(lookups), _MAX_LOOKUPS_PER_READ):
+            await read(partial(predict, start))
+        if hits := [(lookup, layer) for lookup in lookups if (layer := lookup.prediction.layer)]:
+            dry_run.near = await read(lambda tx: _load_holder(tx, hits[0][0].prediction.entry)) or dry_run.near
+        if temporary := {layer: lookup for lookup, layer in hits if lookup.body.get("temporary")}:
+            with suppress(NoWorkerError):
+                layers = dry_run.files.pack([*temporary])
+                deleted = {*(await dry_run.files.request(dry_run.near, queue, action="deleted", layers=layers)).tasks}
+                for layer, lookup in temporary.items():
+                    lookup.prediction.missing = lookup.body["temporary"] if layer.task in deleted else ()
+
+    def _predict_lookup(self, tx: Transaction, lookup: _Lookup, inputs: InputDigests) -> _Prediction:
+        dry_run, name = self._dry_run, lookup.prediction.name
+        if inputs.missing:
+            return _Prediction(name, "unknown", "the outputs of an upstream task are no longer stored")
+        if inputs.problem:
+            is_certain = inputs.is_task_error and not self._may_files_appear(lookup.task)
+            return (
+                _predict_failure(name, inputs.problem) if is_certain else _Prediction(name, "unknown", inputs.problem)
             )
-            prediction.missing = temporary if response.lacks_temporary else ()
-            prediction = _Prediction(name, "run", response.problem) if response.problem else prediction
+        try:
+            key = compute_cache_key(
+                lookup.spec, lookup.body, lookup.results, dry_run.root, callers=self._callers, upstream=lookup.tickets,
+                input_digest=inputs.digest, input_parts=inputs.parts, eval_budget=TemplateCostBudget(),
+            )  # fmt: skip
+        except TaskFailedError as error:
+            return _predict_failure(name, error)
+        if (first := dry_run.computed.get(key.digest, lookup.prediction)) is not lookup.prediction:
+            return _predict_dependent(name, first)
+        prediction = self._read_entry(tx, name, key, lookup.spec["data"]["cache"], inputs.project_outputs)
         if prediction.action == "run":
-            dry_run.computed[key.digest] = prediction
+            dry_run.computed[key.digest] = lookup.prediction
         return prediction
 
-    def _may_files_appear(self, task: TaskPlan, ancestors: int) -> bool:
+    def _may_files_appear(self, task: TaskPlan) -> bool:
         """Return whether a file that no task declares may appear between now and the start of a task."""
         if self._prefix or self._definition.definition.get("awaits"):
             return True
-        written = self._definition.definition["tasks"]
+        written, upstream = self._definition.definition["tasks"], {one.n for one in self._graph.list_upstream(task.n)}
         return any(
             other.policy.approve
             or other.policy.delay_s
             or "awaits" in written.get(other.name, ())
             or (other is not task and may_create_any_file(self._definition.task_templates[other.n]))
             for other in self._plan.tasks
-            if other is task or ancestors >> other.n & 1
+            if other is task or other.n in upstream
         )
 
-    def _read_entry(self, tx: Transaction, name: str, key: CacheKey, cache: Mapping[str, Json]) -> _Prediction:
+    def _read_entry(
+        self, tx: Transaction, name: str, key: CacheKey, cache: Mapping[str, Json], project_outputs: str | None
+    ) -> _Prediction:
         entry = tx.events.results.get_one(key.digest)
         if entry is not None and entry.output is None:
             leader = tx.tasks.load([TaskRef(entry.run, entry.n)]).get(TaskRef(entry.run, entry.n))
@@ -536,15 +655,32 @@ class _RunPredictor:
             # The task has ended, but the event processor has not stored or discarded its result yet.
             will_be_cached = leader is not None and not leader.wait_state.is_uncacheable and not entry.is_invalidated
             entry = (
-                entry._replace(output=leader.output, holder_n=leader.n, holder_attempt=leader.attempt)
+                entry._replace(output=leader.output, files=leader.files)
                 if leader is not None and will_be_cached and leader.state is TaskState.SUCCEEDED
                 else None
             )
         ttl = cache["ttl"] * SECOND if "ttl" in cache else None
-        reason = find_miss_reason(tx, entry, key.task_id, key.parts, ttl=ttl, now=self._dry_run.gateway.clock.now())
+        reason = find_miss_reason(
+            tx,
+            entry,
+            key.task_id,
+            key.parts,
+            ttl=ttl,
+            now=self._dry_run.gateway.clock.now(),
+            project_outputs=project_outputs,
+        )
         if entry is None or reason is not None:
             return _Prediction(name, "run", reason or "")
         return _Prediction(name, "cached", f"computed by {entry.run}/{entry.task}", output=entry.output, entry=entry)
+
+
+def _load_holder(tx: Transaction, entry: ResultCacheEntryRow | None) -> RunRow | None:
+    return None if entry is None else tx.runs.load([run := entry.holder_run or entry.run]).get(run)
+
+
+def _is_uncertain(prediction: _Prediction) -> bool:
+    """Return whether a task that is not cached may leave the tasks that depend on it unaffected."""
+    return prediction.is_repeatable or prediction.action != "run"
 
 
 def _predict_recreation(reader: _Prediction) -> None:
@@ -553,7 +689,7 @@ def _predict_recreation(reader: _Prediction) -> None:
     while pending:
         reader = pending.pop()
         for producer in reader.producers:
-            is_read = not reader.reads or any(may_overlap(a, b) for a in producer.missing for b in reader.reads)
+            is_read = not reader.reads or any(_may_overlap(a, b) for a in producer.missing for b in reader.reads)
             if is_read and _get_certainty(producer) < _get_certainty(reader):
                 verb = "needs" if reader.action == "run" else "may need"
                 producer.action, producer.depends_on = reader.action, reader.depends_on
@@ -630,7 +766,7 @@ def _mentions_task(text: str, name: str) -> bool:
 
 
 def _predict_dependent(name: str, upstream: _Prediction) -> _Prediction:
-    if upstream.action == "run" and not upstream.is_repeatable:
+    if not _is_uncertain(upstream):
         return _Prediction(name, "run", f"depends on {upstream.name}, which will run", upstream.name)
     return _Prediction(name, "unknown", f"depends on {upstream.name}")
 
@@ -659,12 +795,26 @@ def _explain_uncached(task: TaskPlan, spec: Mapping[str, Any]) -> str:
     return "it declares no outputs" if task.kind is TaskKind.JOB else f"{task.kind} tasks always run"
 
 
+def _list_read_paths(kind: TaskKind, body: Mapping[str, Json]) -> list[str]:
+    """Return the paths and patterns that a task may read. `body` is its rendered spec."""
+    if kind is not TaskKind.JOB:
+        return []
+    try:
+        job = JobSpec.model_validate(body)
+    except ValidationError:
+        return [_ANY_FILE]
+    if not job.inputs and not job.prefers_project_dir:
+        return [_ANY_FILE]
+    named = {normalize_path(word.text) for word in list_job_words(job) if word.use == "read" and not word.is_fragment}
+    return [*job.inputs, *sorted(name for name in named.difference(job.outputs) if name.strip("*./"))]
+
+
 def _list_written_paths(kind: TaskKind, template: Mapping[str, Json], body: Mapping[str, Json] | None) -> list[str]:
-    """Return the paths and patterns in the run directory that a task may write. `body` is its rendered spec."""
+    """Return the paths and patterns that a task may write. `body` is its rendered spec."""
     if kind is TaskKind.STAGE:
         targets = [_ANY_FILE] if body is None else [item["to"] for item in body["items"]]
         return [target.removesuffix("/") for target in targets if not has_scheme(target)]
-    if kind is TaskKind.JOB and not any(map(template.get, ("inputs", "outputs", "function"))):
+    if kind is TaskKind.JOB and not any(map(template.get, ("outputs", "function"))):
         return [_ANY_FILE]
     outputs = (body or template).get("outputs", ()) if kind is TaskKind.JOB else ()
     return [_ANY_FILE if body is None and TEMPLATE_OPEN in path else path for path in outputs]

@@ -116,7 +116,7 @@ class SiteFileClient:
         """
         gateway, response = self._gateway, None
         request = RunFileRequest(project=self._project, **{"id": new_token(gateway.rng), **fields})
-        if gateway.files is not None and (gateway.local_server or (not task_queue and await self._is_at_site(run))):
+        if gateway.files is not None and (gateway.examine_jobs or (not task_queue and await self._is_at_site(run))):
             examine = gateway.examine_jobs and partial(gateway.examine_jobs, task_queue, self._env_id)
             response = await self._exchange(partial(gateway.files.handle, examine_jobs=examine), request, wait=wait)
             if not response.is_unreachable or task_queue:
@@ -124,7 +124,8 @@ class SiteFileClient:
         for worker in await gateway.read(lambda tx: self._list_workers(tx, run, task_queue)):
             if len(self._silent) >= _MAX_SILENT_WORKERS:
                 break
-            is_elsewhere = run is not None and run.site not in (None, worker.site)
+            has_layers = any(part.layers for part in (request, *request.queries))
+            is_elsewhere = has_layers and run is not None and run.site not in (None, worker.site)
             own = request.model_copy(update={"to": worker.name, "run_site": run.site if run and is_elsewhere else ""})
             try:
                 response = await self._exchange(partial(self._send, worker), own, wait=wait)

@@ -26,7 +26,7 @@ from pydantic import TypeAdapter, ValidationError
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import normalize_path
+from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, WaitReporter
@@ -45,13 +45,15 @@ from warrener.messages.files import (
     InputQuery,
     TaskFiles,
 )
-from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.messages.run_files import MAX_DRY_RUN_TASKS, RunFileRequest, RunFileResponse
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
+from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
@@ -150,7 +152,9 @@ class JobFiles:
             except MissingContentError as error:
                 found = InputDigests(n=query.n, missing=error.tasks[:MAX_MISSING_TASKS])
             except (TaskFailedError, ValidationError) as error:
-                found = InputDigests(n=query.n, problem=str(error)[:_MAX_PROBLEM_LENGTH])
+                found = InputDigests(
+                    n=query.n, problem=str(error)[:_MAX_PROBLEM_LENGTH], is_task_error=_is_task_error(error)
+                )
             size_bytes += len(found.model_dump_json(exclude_defaults=True).encode()) + 1
             if size_bytes > MAX_OUTPUT_BYTES:
                 break
@@ -160,12 +164,29 @@ class JobFiles:
         return answers
 
     async def examine(self, request: RunFileRequest, env: Mapping[str, str]) -> RunFileResponse:
-        """Answer a gateway's queries as those of a scheduler."""
+        """Answer a gateway's queries as those of a scheduler, or another request of a dry run."""
         run_site = RunSite.model_construct(name=request.run_site) if request.run_site else None
         dispatch = Dispatch.model_construct(
             project=request.project, run_site=run_site, code_address=request.code_address
         )
-        return RunFileResponse(answers=await self.answer(dispatch, request.queries, env, lambda _: None))
+        try:
+            if request.glob is not None:
+                upstream = await self.open(dispatch).load(request.layers)
+                return RunFileResponse(items=await self._list_items(GlobListingSpec(**request.glob), upstream))
+            if request.action == "deleted":
+                return RunFileResponse(tasks=await self.open(dispatch).list_deleted(request.layers))
+            return RunFileResponse(answers=await self.answer(dispatch, request.queries, env, lambda _: None))
+        except TaskFailedError as error:
+            return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
+
+    async def _list_items(self, glob: GlobListingSpec, upstream: FileView) -> list[Json]:
+        if is_url(glob.pattern):
+            items = await list_url_glob_items(glob, self._url_inputs.get_transfer(glob.pattern))
+        else:
+            items = await list_remote_glob_items(glob, self.stores.site, wait_for_host=False) or await run_in_thread(
+                list_glob_items, glob, upstream, self.access
+            )
+        return [*items.values()][: MAX_DRY_RUN_TASKS + 1]
 
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self.open(dispatch, report_wait)
@@ -389,6 +410,11 @@ class JobFiles:
         with suppress(TaskFailedError):
             return await run_in_thread(explain) if error_text else ""
         return ""
+
+
+def _is_task_error(error: Exception) -> bool:
+    """Return whether an error is the fault of a job, and not of a store or a server."""
+    return not isinstance(error, TaskFailedError) or error.cause in (FailureCause.ERROR, FailureCause.REJECTED)
 
 
 def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], produced: Sequence[str]) -> list[str]:

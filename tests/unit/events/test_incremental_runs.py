@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import hashlib
 import os
 from datetime import UTC, datetime
 from pathlib import Path
@@ -15,10 +14,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.cache_harness import CacheHarness
+from tests.support.run_files import read_directory
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
-from warrener.db.rows.tasks import from_visible_attempt, to_visible_attempt
 from warrener.workflows.planning.definition import WorkflowDefinition
 
 pytestmark = pytest.mark.expensive
@@ -98,10 +97,12 @@ def test_miss_names_what_changed(harness: CacheHarness, change: Any, request_fie
     assert harness.run({"a": ONE_JOB["a"] | change}, **request_fields) == {"a": reason}
 
 
-def test_results_are_specific_to_the_directory_and_do_not_expire(harness: CacheHarness) -> None:
+def test_results_survive_a_move_and_a_new_name_and_do_not_expire(harness: CacheHarness) -> None:
     harness.run(ONE_JOB)
     harness.write("copy/genome", "1")
-    assert harness.run(ONE_JOB, {"directory": str(harness.project / "copy")}) == {"a": NEW}
+    renamed, moved = {"b": ONE_JOB["a"]}, {"directory": str(harness.project / "copy")}
+    assert harness.dry_run(renamed, moved)["b"].action == "cached"
+    assert harness.run(renamed, moved) == {}
     harness.advance_and_settle(days=400)
     assert harness.run(ONE_JOB) == {}
 
@@ -180,62 +181,33 @@ def test_missing_input_fails_the_first_attempt(harness: CacheHarness) -> None:
     assert "nowhere" in task.message
 
 
-def test_large_files_are_neither_read_nor_copied_again(harness: CacheHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    tasks = {"a": step("big", inputs=["genome"], env=LARGE), "b": step("out", inputs=["big"], needs=["a"])}
-    os.truncate(harness.project / "genome", 2 * 1024 * 1024)
-    harness.run(tasks)
-    first, sizes, original = harness.get_output_path("big"), [], hashlib.file_digest
-
-    def file_digest(file: Any, name: str) -> Any:
-        sizes.append(os.fstat(file.fileno()).st_size)
-        return original(file, name)
-
-    monkeypatch.setattr(hashlib, "file_digest", file_digest)
-    for _ in range(2):
-        harness.restart_worker()
-        assert harness.run(tasks) == {}
-    assert max(sizes) < 100
-    assert harness.get_output_path("big").samefile(first)
-    assert not first.stat().st_mode & 0o222
-
-
-def test_outputs_are_not_shared_with_a_run_whose_jobs_could_modify_them(harness: CacheHarness) -> None:
-    tasks, paths = {"a": step("big", env=LARGE)}, []
-    for others in ({}, {"b": {"argv": ["x"], "needs": ["a"]}}, {}):
-        harness.run(tasks | others)
-        paths.append(harness.get_output_path("big"))
-    assert [path.stat().st_nlink for path in paths] == [1, 1, 1]
-    assert len({path.read_bytes() for path in paths}) == 1
-
-
 @pytest.mark.parametrize("env", [{}, LARGE])
-@pytest.mark.parametrize("damage", ["deleted", "modified"])
-def test_damaged_output_is_a_miss(harness: CacheHarness, damage: str, env: Any) -> None:
-    tasks = {"a": step("out", env=env)}
+def test_edit_in_the_run_directory_reaches_no_job(harness: CacheHarness, env: Any) -> None:
+    tasks = {"a": step("out", env=env), "b": step("b", inputs=["out", "genome"])}
     harness.run(tasks)
-    harness.run(tasks)
-    path = harness.get_output_path("out")
+    expected, path = harness.get_output_path("b").read_text(), harness.get_output_path("out")
     stats = path.stat()
-    if damage == "deleted":
-        path.unlink()
-    else:
-        path.chmod(0o600)
-        with path.open("r+") as file:
-            file.write("?")
-        os.utime(path, ns=(stats.st_atime_ns, stats.st_mtime_ns))
-    reason = f"its cached output out was {damage}"
-    assert harness.dry_run(tasks)["a"].reason == reason
-    assert harness.run(tasks) == {"a": reason}
-    assert harness.run(tasks) == {}
+    path.chmod(0o600)
+    with path.open("r+") as file:
+        file.write("?")
+    os.utime(path, ns=(stats.st_atime_ns, stats.st_mtime_ns))
+    harness.client.invalidate_cache(task="b")
+    assert "b" in harness.run(tasks)
+    assert harness.get_output_path("b").read_text() == expected
 
 
-def test_files_replaced_by_a_rerun_are_a_miss(harness: CacheHarness) -> None:
-    harness.run(ONE_JOB)
-    harness.write("genome", "2")
-    harness.send_command(harness.last_run, "rerun", tasks=["a"])
+def test_run_directory_of_a_rerun_has_only_the_new_files(harness: CacheHarness) -> None:
+    tasks = {"m": step("out/{{ item }}", inputs=["data/{{ item }}"], for_each=["A", "B"])}
+    harness.run(tasks)
+    directory = harness.get_output_path(".")
+    old = (directory / "out/A").read_text()
+    harness.write("../site/runs/" + harness.last_run + "/.checkpoints/1/state", "kept")
+    harness.write("data/A", "2")
+    (harness.project / "data/B").unlink()
+    harness.send_command(harness.last_run, "rerun", tasks=["m"])
     harness.finish()
-    harness.write("genome", "1")
-    assert harness.run(ONE_JOB) == {"a": "its cached output out was modified"}
+    assert harness.get_output_path("out/A").read_text() != old
+    assert [*read_directory(directory, ignored=())] == [".checkpoints/1/state", "out/A"]
 
 
 def test_hit_keeps_a_result_alive_when_older_runs_are_removed(harness: CacheHarness) -> None:
@@ -244,7 +216,7 @@ def test_hit_keeps_a_result_alive_when_older_runs_are_removed(harness: CacheHarn
     harness.advance_and_settle(days=1)
     harness.start(ONE_JOB)
     harness.finish()
-    harness.get_output_path("out", first).unlink()
+    harness.archive(first)
     assert harness.run(ONE_JOB) == {}
     harness.advance_and_settle(days=1)
     harness.archive(harness.last_run)
@@ -260,27 +232,15 @@ def test_many_input_files_are_compared_by_directory(harness: CacheHarness) -> No
     assert harness.run(tasks) == {"a": "a file in many/ changed"}
 
 
-def test_cache_attempts_are_invisible(harness: CacheHarness) -> None:
-    for expected in ([("waiting", 0), ("running", 1)], [("waiting", 0)] * 2):
-        run, seen = harness.start({"a": ONE_JOB["a"] | {"on_lost": "fail"}}), []
-        harness.finish_attempts(cause="lost")
-        while attempts := harness.list_in_flight():
-            harness.grant(harness.job_worker, attempts[0])
-            view = harness.list_views(run)["a"]
-            seen.append((view.state, view.attempt))
-            assert harness.client.get_graph(run).counts == {view.state: 1}
-            assert attempts[0].attempt - attempts[0].cache_attempts == view.attempt
-            harness.execute(attempts)
-        task = harness.client.get_task(run, "a")
-        assert (seen, task.state, task.attempts) == (expected, "succeeded", [])
-    assert (task.cache_hit, task.attempt, task.worker) == (True, 0, None)
-
-
-@given(st.sets(st.integers(1, 12)))
-def test_visible_attempts_are_numbered_without_gaps(hidden: set[int]) -> None:
-    numbers = sorted(hidden)
-    for visible, stored in enumerate((n for n in range(1, 14) if n not in hidden), 1):
-        assert (to_visible_attempt(stored, numbers), from_visible_attempt(visible, numbers)) == (visible, stored)
+def test_helpers_are_invisible(harness: CacheHarness) -> None:
+    run = harness.start(ONE_JOB)
+    (helper,) = harness.list_in_flight()
+    harness.grant(harness.job_worker, helper)
+    assert {name: view.state for name, view in harness.list_views(run).items()} == {"a": "waiting"}
+    assert harness.client.get_graph(run).counts == harness.client.get_status(run).counts == {"waiting": 1}
+    harness.finish()
+    assert harness.client.get_graph(run).counts == harness.client.get_status(run).counts == {"succeeded": 1}
+    assert "[inputs]" not in str([harness.client.get_timeline(run), harness.client.get_provenance(run), harness.events])
 
 
 @pytest.mark.parametrize("how", ["force", "rerun"])
@@ -326,6 +286,28 @@ def test_dry_run_lists_globs_of_source_files_and_of_cached_outputs(harness: Cach
     assert [name for name in harness.dry_run(tasks) if name.startswith("part")] == ["part[1]", "part[2]"]
 
 
+def test_dry_run_predicts_that_deleted_temporary_outputs_are_created_again(harness: CacheHarness) -> None:
+    tasks = {"a": step(inputs=["genome"]) | {"outputs": [{"path": "tmp", "temporary": True}]}}
+    tasks["b"] = step("out", inputs=["tmp", "data/A"])
+    harness.run(tasks)
+    assert {task.action for task in harness.dry_run(tasks).values()} == {"cached"}
+    assert [entry.name for entry in harness.client.list_files(harness.last_run)] == ["out"]
+    harness.write("data/A", "2")
+    assert {name: (task.action, task.reason) for name, task in harness.dry_run(tasks).items()} == {
+        "a": ("run", "b needs its temporary output"),
+        "b": ("run", "data/A changed"),
+    }
+    assert harness.run(tasks).keys() == {"a[recreate]", "b"}
+    assert harness.client.get_status(harness.last_run).cached == 0
+
+
+def test_dry_run_agrees_with_a_run_whose_manifests_are_merged(harness: CacheHarness) -> None:
+    tasks = {"m": step("m/{{ item }}", for_each=[*range(101)]), "all": step("all", inputs=["m/*"])}
+    harness.run(tasks)
+    assert {task.action for task in harness.dry_run(tasks).values()} == {"cached"}
+    assert len(harness.client.list_files(harness.last_run, "m")) == 101
+
+
 def test_dry_run_omits_the_task_that_publishes(harness: CacheHarness) -> None:
     assert [*harness.dry_run(ONE_JOB, {"publish": ["out"]})] == ["a"]
 
@@ -351,7 +333,6 @@ _EXTRAS = {
 _CHANGES = st.one_of(
     st.tuples(st.just("write"), st.sampled_from(SOURCES), st.sampled_from("12")),
     st.tuples(st.just("edit"), st.sampled_from([*PIPELINE]), st.sampled_from("12")),
-    st.tuples(st.just("delete"), st.sampled_from(["index", "mapped/A", "calls", "note"]), st.none()),
     st.tuples(st.just("samples"), st.sampled_from([["A"], ["B", "A"]]), st.none()),
 )
 
@@ -369,8 +350,6 @@ def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: l
                     harness.write(subject, value)
                 elif action == "edit":
                     tasks[subject]["argv"] = [*PIPELINE[subject]["argv"], value]
-                elif action == "delete":
-                    harness.get_output_path(subject).unlink(missing_ok=True)
                 else:
                     tasks["align"]["for_each"] = subject
             before = {*Path(directory).rglob("*")}, harness.list_runs(), harness.client.get_cache_stats()
