@@ -1,4 +1,4 @@
-"""Files of jobs on a host behind a real SSH server: which transfers happen, and which are avoided."""
+"""Jobs on a host behind a real SSH server: which transfers happen, and what outages and purges do."""
 
 from __future__ import annotations
 
@@ -15,270 +15,282 @@ from typing import Any
 
 import pytest
 
-from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.sshd import SshServer
-from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
+from tests.support.ssh_cluster import Cluster, open_cluster
 from tests.support.waiting import wait_until
-from warrener.core.errors import TaskFailedError
-from warrener.core.ids import WorkerName
-from warrener.fs.site_layout import SiteLayout
-from warrener.workflows.spec.task_kinds import JobSpec
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.files.base import MissingContentError
 from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel
-from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_services.job_submission.executor import LOG_POLL_INTERVAL_S, MAX_REMOTE_POLL_INTERVAL_S
 
-MIB = 1024 * 1024
-
-
-def make_worker(directory: Path, root: Path, **params: Any) -> JobExecutorHarness:
-    """Return a new worker instance whose jobs run over SSH, under this root directory."""
-    server, there = get_shared_sshd(), SiteLayout("there", root)
-    target = make_remote_target(server.client, server.port, {"root": str(root), "batch_system": "", **params})
-    worker = JobExecutorHarness(directory, target=target)
-    worker.run_dir.mkdir(parents=True, exist_ok=True)
-    worker.executor = JobExecutor(
-        target,
-        worker.secrets,
-        site=worker.site,
-        worker=WorkerName("job-here"),
-        stager=JobFileStager(target, worker.site, there, access=worker.access),
-    )
-    return worker
+MB, MIB = 1_000_000, 1024 * 1024
+DATA = os.urandom(2 * MB)
 
 
 @pytest.fixture
-async def worker(sshd: SshServer, tmp_path: Path) -> AsyncIterator[JobExecutorHarness]:
-    yield make_worker(tmp_path, tmp_path / "there")
-    await close_hosts()
+async def cluster(sshd: SshServer, tmp_path: Path) -> AsyncIterator[Cluster]:
+    async with open_cluster(tmp_path, sshd) as cluster:
+        (cluster.data / "sample").write_bytes(DATA)
+        yield cluster
 
 
 @pytest.fixture
-def transferred(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
-    """Provide a counter of the file chunks that are uploaded ("write") and downloaded ("fetch")."""
-    count, make_request = Counter[str](), RemoteHelperRpcChannel.call
+def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Provide a counter of the requests to remote helpers, by method."""
+    counter, call = Counter[str](), RemoteHelperRpcChannel.call
 
-    async def counted(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
-        if method in ("write", "fetch"):
-            count[method] += 1
-        return await make_request(channel, method, **params)
+    async def count(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
+        counter[method] += 1
+        return await call(channel, method, **params)
 
-    monkeypatch.setattr(RemoteHelperRpcChannel, "call", counted)
-    return count
-
-
-async def test_input_is_uploaded_once_for_concurrent_jobs(
-    worker: JobExecutorHarness, transferred: Counter[str]
-) -> None:
-    (worker.run_dir / "data").write_bytes(os.urandom(3 * MIB))
-    jobs = [
-        worker.make_assignment(
-            f"tail -c 5 data > end-{n}; echo >> data", attempt=1, inputs=["data"], outputs=[f"end-{n}"]
-        )
-        for n in range(8)
-    ]
-    for n, job in enumerate(jobs):
-        job.dispatch = job.dispatch.model_copy(update={"n": n})
-    await asyncio.gather(*map(worker.executor.execute, jobs))
-    assert transferred == {"write": 3, "fetch": 8}
-    assert {path.read_bytes() for path in worker.run_dir.glob("end-*")} == {(worker.run_dir / "data").read_bytes()[-5:]}
+    monkeypatch.setattr(RemoteHelperRpcChannel, "call", count)
+    return counter
 
 
-async def test_output_stays_cached_on_host_for_next_job(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
-    first = worker.make_assignment(f"head -c {2 * MIB} /dev/urandom > big", outputs=["big"])
-    await worker.executor.execute(first)
-    await worker.executor.clean_up(first.ref)
-    assert transferred == {"fetch": 2}
-    (worker.run_dir / "big").rename(worker.run_dir / "renamed")
-    await worker.executor.execute(worker.make_assignment("true", attempt=2, inputs=["renamed"], outputs=["renamed"]))
-    assert transferred == {"fetch": 2}
+async def test_files_stay_on_the_host_until_another_task_needs_them(cluster: Cluster) -> None:
+    sample = cluster.data / "sample"
+    script = f"head -c 20000000 /dev/urandom > big; sha256sum big > sum; cp {sample} a; tac {sample} > b; cat a a > c"
+    await cluster.run(script, outputs=["big", "sum", "a", "b", "c"])
+    await cluster.start_worker()
+    assert await cluster.run("sha256sum -c sum", inputs=["big", "sum"]) == "big: OK"
+    assert cluster.proxy.forwarded_bytes < MB
+    await asyncio.gather(*(cluster.run(f"cmp a {sample}", cluster.local, inputs=["a"]) for _ in range(2)))
+    await cluster.stage(("c", f"file:{cluster.data}/c"))
+    assert (cluster.data / "c").read_bytes() == DATA + DATA
+    assert cluster.proxy.forwarded_bytes < MB + 3 * len(DATA)
 
 
-async def test_corrupted_cached_input_is_uploaded_again(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
-    (worker.run_dir / "data").write_text("right")
-    for attempt in (1, 2):
-        job = worker.make_assignment("cat data", attempt=attempt, inputs=["data"])
-        await worker.executor.execute(job)
-        for stored in (worker.directory / "there/inputs").iterdir():
-            stored.write_text("wrong")
-    assert worker.output["stdout"] == "rightright"
-    assert transferred == {"write": 2}
+async def test_source_is_uploaded_once_for_concurrent_jobs(cluster: Cluster, calls: Counter[str]) -> None:
+    jobs = [cluster.run("wc -c < sample", directory=str(cluster.data), inputs=["sample"]) for _ in range(4)]
+    assert await asyncio.gather(*jobs) == [str(len(DATA))] * 4
+    assert calls["write_chunk"] == 2
 
 
-async def test_transfer_resumes_after_disconnect(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
-    data = os.urandom(20 * MIB)
-    (worker.run_dir / "data").write_bytes(data)
-    job = worker.make_assignment("cat data data > twice", inputs=["data"], outputs=["twice"])
-    execution = asyncio.create_task(worker.executor.execute(job))
-    for direction in ("write", "fetch"):
-        await wait_until(lambda direction=direction: transferred[direction] > 3)
-        worker.target._channel.close()
+async def test_transfers_resume_after_disconnects(cluster: Cluster, calls: Counter[str]) -> None:
+    (cluster.data / "big").write_bytes(data := os.urandom(12 * MIB))
+
+    async def copy() -> None:
+        await cluster.run("cat big big > twice", directory=str(cluster.data), inputs=["big"], outputs=["twice"])
+        await cluster.stage(("twice", f"file:{cluster.data}/twice"))
+
+    execution = asyncio.create_task(copy())
+    for method in ("write_chunk", "read_chunk"):
+        await wait_until(lambda method=method: calls[method] > 5)
+        cluster.target._channel.close()
     await execution
-    assert (worker.run_dir / "twice").read_bytes() == data + data
-    assert transferred["write"] < 25
+    assert (cluster.data / "twice").read_bytes() == data + data
+    assert (calls["write_chunk"] <= 13, calls["read_chunk"] <= 25) == (True, True)
 
 
-@pytest.mark.parametrize("query", ["read", "read_progress", "skip_to_tail", "read_result"])
-async def test_job_survives_host_outage_while_its_output_is_read(
-    sshd: SshServer, worker: JobExecutorHarness, query: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("part", "chunks"), [(DATA[:MIB], 1), (bytes(MIB), 3)], ids=["intact", "damaged"])
+async def test_upload_of_an_earlier_worker_is_continued(
+    cluster: Cluster, calls: Counter[str], part: bytes, chunks: int
 ) -> None:
-    server, make_request = sshd, RemoteHelperRpcChannel.call
+    (incoming := cluster.root / "store/default/incoming").mkdir(parents=True)
+    (incoming / f"{sha256(DATA).hexdigest()}.part").write_bytes(part)
+    await cluster.run(f"cmp sample {cluster.data}/../data/sample", directory=str(cluster.data), inputs=["sample"])
+    assert calls["write_chunk"] == chunks
 
-    async def dropping(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
-        if method == query:
-            monkeypatch.setattr(RemoteHelperRpcChannel, "call", make_request)
-            server.drop_connections()
-        return await make_request(channel, method, **params)
 
-    monkeypatch.setattr(RemoteHelperRpcChannel, "call", dropping)
-    job = worker.make_assignment('echo half > "$WARRENER_PROGRESS"; sleep 0.5; echo last; echo 7 > "$WARRENER_OUTPUT"')
-    execution = asyncio.create_task(worker.executor.execute(job))
+async def test_lost_content_is_missing_but_an_absent_worker_is_awaited(cluster: Cluster) -> None:
+    script = f"cp {cluster.data}/sample x"
+    for damage in (lambda path: path.write_bytes(bytes(len(DATA))), Path.unlink):
+        for executor in (cluster.remote, cluster.local):
+            await cluster.run(script, outputs=["x"], n=100)
+            cluster.list_stored_files()[0].chmod(0o600)
+            damage(cluster.list_stored_files()[0])
+            with pytest.raises(MissingContentError) as raised:
+                await cluster.run("true", executor, inputs=["x"])
+            assert raised.value.tasks == [100]
+    await cluster.run(script, outputs=["x"], n=100)
+    await cluster.worker.aclose()
+    task = cluster.make_task("wc -c < x", inputs=["x"])
+    execution = asyncio.create_task(cluster.execute(task, cluster.local))
+    await wait_until(lambda: task.progress and task.progress.message == "waiting for the job worker of 127.0.0.1")
+    await cluster.start_worker()
+    assert await execution == str(len(DATA))
+
+
+async def test_jobs_on_both_hosts_wait_during_an_outage(cluster: Cluster, sshd: SshServer) -> None:
+    await cluster.run(f"cp {cluster.data}/sample x", outputs=["x"])
+    there, here = (cluster.make_task("wc -c < x", inputs=["x"]) for _ in range(2))
+    sshd.drop_connections()
+    executions = asyncio.gather(cluster.execute(there), cluster.execute(here, cluster.local))
     try:
-        await wait_until(
-            lambda: execution.done() or (job.progress and "has been unreachable since" in job.progress.message)
-        )
-        counts_from_s = job.timeout_start_s
+        await wait_until(lambda: there.progress and there.progress.is_target_down)
+        await wait_until(lambda: here.progress and here.progress.is_waiting and not here.progress.is_target_down)
     finally:
-        server.start()
-    assert await execution == 7
-    assert (worker.output["stdout"], job.progress.message, counts_from_s) == ("last\n", "half", float("inf"))
+        sshd.start()
+    assert await executions == [str(len(DATA))] * 2
 
 
-async def test_job_reports_target_down_until_it_starts(
-    sshd: SshServer, worker: JobExecutorHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("warrener_plugins.hpc.remote.target._RETRY_DELAY_S", 0.1)
-    server, job = sshd, worker.make_assignment("true")
-    server.drop_connections()
-    execution = asyncio.create_task(worker.executor.execute(job))
-    try:
-        await wait_until(lambda: job.progress and job.progress.is_target_down)
-    finally:
-        server.start()
-    await execution
-    assert not job.progress.is_target_down
+async def test_job_does_not_start_after_a_purge_of_an_input(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    await cluster.run("mkdir d; touch d/a d/b", outputs=["d"])
+    start = cluster.target.start
+
+    async def purge_and_start(*args: Any, **fields: Any) -> Any:
+        next(cluster.root.glob("work/*/files/d/b")).unlink()
+        return await start(*args, **fields)
+
+    monkeypatch.setattr(cluster.target, "start", purge_and_start)
+    with pytest.raises(TaskFailedError, match="was not started, because its host lost some of its inputs") as raised:
+        await cluster.run(f"touch {cluster.data}/ran", inputs=["d"])
+    assert (raised.value.cause, (cluster.data / "ran").exists()) == (FailureCause.LOST, False)
 
 
-async def test_cached_input_is_reused_by_other_run(worker: JobExecutorHarness, transferred: Counter[str]) -> None:
-    for run in ("000000000000000a", "000000000000000b"):
-        job = worker.make_assignment(f"cat {run}", inputs=[run])
-        job.dispatch = job.dispatch.model_copy(update={"run": run})
-        worker.site.get_run_dir(run).mkdir()
-        (worker.site.get_run_dir(run) / run).write_text("same")
-        await worker.executor.execute(job)
-        await worker.executor.clean_up(job.ref)
-    assert (worker.output["stdout"], transferred) == ("samesame", {"write": 1})
+async def test_result_is_discarded_after_a_purge_while_the_job_ran(cluster: Cluster) -> None:
+    await cluster.run("mkdir d; touch d/a; touch -d 2020-01-01 d/old", outputs=["d"])
+    assert await cluster.run("rm d/old; ls d | tee list", inputs=["d"], outputs=["list"]) == "a"
+    with pytest.raises(TaskFailedError, match=r"a purge .* has deleted the job's input d/old") as raised:
+        await cluster.run(f"find {cluster.root}/work -mtime +30 -delete; ls d > list", inputs=["d"], outputs=["list"])
+    assert raised.value.cause is FailureCause.LOST
 
 
-@pytest.mark.parametrize("is_damaged", [False, True])
-async def test_restarted_worker_resumes_partial_upload(
-    worker: JobExecutorHarness, transferred: Counter[str], is_damaged: bool
-) -> None:
-    data, there = os.urandom(4 * MIB), worker.directory / "there"
-    (worker.run_dir / "data").write_bytes(data)
-
-    def die(message: str) -> None:
-        if message == "uploading inputs: 3 MiB of 4 MiB":
-            raise InterruptedError
-
-    first = worker.make_assignment(inputs=["data"])
-    with pytest.raises(TaskFailedError):
-        await JobFileStager(worker.target, worker.site, SiteLayout("there", there)).stage_inputs(
-            first.dispatch, first.parse_spec(JobSpec), die
-        )
-    if is_damaged:
-        next(there.glob("inputs/.*.part")).write_bytes(bytes(3 * MIB))
-    transferred.clear()
-    again = make_worker(worker.directory, there)
-    await again.executor.execute(again.make_assignment("sha256sum data", attempt=2, inputs=["data"]))
-    assert again.output["stdout"].startswith(sha256(data).hexdigest())
-    assert transferred == {"write": 5 if is_damaged else 1}
-
-
-async def test_job_waits_for_disk_space_and_reports_it(worker: JobExecutorHarness, small_disk: Path) -> None:
+async def test_job_waits_for_disk_space_and_reports_it(cluster: Cluster, small_disk: Path) -> None:
     subprocess.run(["mount", "-o", "remount,size=8m", small_disk], check=True)
-    tight = make_worker(worker.directory, small_disk)
-    (small_disk / "of others").write_bytes(bytes(4 * MIB))
-    (tight.run_dir / "data").write_bytes(os.urandom(2 * MIB))
-    (tight.run_dir / "huge").write_bytes(bytes(5 * MIB))
-    job = tight.make_assignment("wc -c < data", inputs=["data"])
-    execution = asyncio.create_task(tight.executor.execute(job))
-    await wait_until(lambda: job.progress and "free at the target, 4 MiB needed" in job.progress.message)
+    await cluster.start_worker(target=f"ssh://{cluster.address}{small_disk}")
+    (small_disk / "of others").write_bytes(bytes(5 * MIB))
+    (cluster.data / "huge").write_bytes(bytes(9 * MIB))
+    task = cluster.make_task("wc -c < sample", directory=str(cluster.data), inputs=["sample"])
+    execution = asyncio.create_task(cluster.execute(task))
+    await wait_until(lambda: task.progress and "waiting for disk space" in task.progress.message)
     (small_disk / "of others").unlink()
-    await execution
-    assert (tight.output["stdout"], job.progress.message) == (f"{2 * MIB}\n", "")
-    never = tight.make_assignment(attempt=2, inputs=["huge"])
-    assert "their copies need 10 MiB, but the disk's total size is 8 MiB" in str(await tight.expect_failure(never))
-    for one in (job, never):
-        await tight.executor.clean_up(one.ref)
-    assert not list(small_disk.glob("work/*"))
+    assert await execution == str(len(DATA))
+    with pytest.raises(TaskFailedError, match=r"a file of 9 MiB does not fit .* of 8 MiB are free"):
+        await cluster.run("true", directory=str(cluster.data), inputs=["huge"])
+    await cluster.worker.aclose()
 
 
-async def test_deleted_or_modified_remote_modules_are_uploaded_again(worker: JobExecutorHarness) -> None:
-    await worker.target.list_jobs()
-    (program,) = (worker.directory / "there/bin").iterdir()
-    (program / "warrener/core/ids.py").unlink()
-    (program / "warrener/targets/runner.py").write_text("raise SystemExit(3)")
-    worker.target.close()
-    assert await asyncio.wait_for(worker.executor.execute(worker.make_assignment()), 60) == {"exit_code": 0}
+async def test_staging_from_and_to_the_job_host_stays_there(cluster: Cluster, tmp_path: Path) -> None:
+    (cluster.data / "in").mkdir()
+    (cluster.data / "in/a b").write_bytes(DATA[::-1])
+    staged = await cluster.stage((f"{cluster.url}/sample", "sample"), (f"{cluster.url}/in/", "in/"))
+    assert staged["files"][0]["sha256"] == sha256(DATA).hexdigest()
+    (cluster.data / "sample").write_text("edited after staging")
+    await cluster.run("cat sample in/* > out/both", inputs=["sample", "in"], outputs=["out/both"])
+    await cluster.run("echo here > out/local", cluster.local, inputs=[f"{cluster.data}/sample"], outputs=["out/local"])
+    await cluster.stage(("out/both", f"{cluster.url}/both"), ("out/", f"{cluster.url}/out/"))
+    assert (cluster.data / "both").read_bytes() == (cluster.data / "out/both").read_bytes() == DATA + DATA[::-1]
+    assert (cluster.data / "out/local").read_text() == "here\n"
+    assert cluster.proxy.forwarded_bytes < MB
+
+    (tmp_path / "private").write_bytes(DATA)
+    (cluster.data / "link").symlink_to(tmp_path / "private")
+    for copy in [(f"{cluster.url}/link", "x"), ("out/both", f"{cluster.url}-other/x")]:
+        with pytest.raises(TaskFailedError, match="outside"):
+            await cluster.stage(copy)
+
+
+async def test_absolute_inputs_are_checked_on_the_job_host(cluster: Cluster, tmp_path: Path) -> None:
+    await cluster.start_worker(stage_roots=())  # The worker itself may read nothing.
+    sample = str(cluster.data / "sample")
+    assert await cluster.run(f"wc -c < {sample}", inputs=[sample]) == str(len(DATA))
+    assert cluster.proxy.forwarded_bytes < MB
+    (cluster.data / "link").symlink_to("/etc/passwd")
+    for name, message in [
+        (f"{sample}s", r"does not exist on 127\.0\.0\.1; did you mean"),
+        (f"{cluster.data}/l*", "outside the directories .* WARRENER_STAGE_SFTP"),
+        (f"{tmp_path}/missing", "outside the directories"),
+        (sample, "changed while the job ran"),
+    ]:
+        with pytest.raises(TaskFailedError, match=message):
+            await cluster.run(f"echo >> {sample}", inputs=[name])
+
+
+async def test_job_cannot_work_in_the_project_directory(cluster: Cluster) -> None:
+    with pytest.raises(TaskFailedError, match=r"`workdir: project`, but its target 127\.0\.0\.1 has its own"):
+        await cluster.run("true", directory=str(cluster.data), workdir="project")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+async def test_list_of_files_may_be_longer_than_a_frame(cluster: Cluster) -> None:
+    """Set `TEST_FILE_COUNT` to try more files."""
+    count = int(os.environ.get("TEST_FILE_COUNT", "15000"))
+    await cluster.run(f"mkdir d; seq {count} | split -l 1 -a 5 - d/{'x' * 200}", outputs=["d"])
+    for executor in (cluster.remote, cluster.local):
+        assert await cluster.run("find d -type f -exec cat {} + | sort -u | wc -l", executor, inputs=["d"]) == str(
+            count
+        )
+
+
+async def test_helper_is_restored_after_a_purge(cluster: Cluster) -> None:
+    await cluster.remote.recover()
+    shutil.rmtree(cluster.root / "bin")
+    assert await cluster.run("echo started") == "started"
+    next(cluster.root.glob("bin/*/warrener/targets/runner.py")).write_text("raise SystemExit(3)")
+    cluster.target.close()
+    assert await cluster.run("echo again") == "again"
+
+
+async def test_job_resumes_from_remote_checkpoint(cluster: Cluster) -> None:
+    script = 'cd "$WARRENER_CHECKPOINT"; [ -z "$WARRENER_RESUME" ] || exec cat state; echo half > state; exit 85'
+    with pytest.raises(TaskFailedError):
+        await cluster.run(script, checkpoint={"exit": 85}, n=1)
+    assert await cluster.run(script, checkpoint={"exit": 85}, n=1, attempt=2) == "half"
+
+
+@pytest.mark.parametrize("query", ["read", "read_result", "collect"])
+async def test_job_survives_host_outage_while_its_output_is_read(
+    sshd: SshServer, cluster: Cluster, query: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call = RemoteHelperRpcChannel.call
+
+    async def drop(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
+        if method == query:
+            monkeypatch.setattr(RemoteHelperRpcChannel, "call", call)
+            sshd.drop_connections()
+        return await call(channel, method, **params)
+
+    monkeypatch.setattr(RemoteHelperRpcChannel, "call", drop)
+    task = cluster.make_task('echo last; echo 7 > "$WARRENER_OUTPUT"')
+    execution = asyncio.create_task(cluster.remote.execute(task))
+    try:
+        await wait_until(lambda: execution.done() or (task.progress and task.progress.is_waiting))
+    finally:
+        sshd.start()
+    assert (await execution, cluster.output[1]) == (7, "last\n")
 
 
 async def test_output_readers_do_not_occupy_threads_needed_to_reconnect(
-    sshd: SshServer, worker: JobExecutorHarness, monkeypatch: pytest.MonkeyPatch
+    sshd: SshServer, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-    server, make_request = sshd, RemoteHelperRpcChannel.call
+    call = RemoteHelperRpcChannel.call
 
-    async def cutting(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
-        answer = await make_request(channel, method, **params)
+    async def cut(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
+        answer = await call(channel, method, **params)
         if method == "skip_to_tail":  # The same thread then calls `read`.
-            monkeypatch.setattr(RemoteHelperRpcChannel, "call", make_request)
-            server.drop_connections()
-            server.start()
+            monkeypatch.setattr(RemoteHelperRpcChannel, "call", call)
+            sshd.drop_connections()
+            sshd.start()
             await wait_until(lambda: channel.is_closed)
         return answer
 
-    monkeypatch.setattr(RemoteHelperRpcChannel, "call", cutting)
-    assert await asyncio.wait_for(worker.executor.execute(worker.make_assignment()), 45) == {"exit_code": 0}
+    monkeypatch.setattr(RemoteHelperRpcChannel, "call", cut)
+    assert await asyncio.wait_for(cluster.run("echo done"), 45) == "done"
 
 
-async def test_all_inputs_are_staged_even_if_work_directory_is_removed_meanwhile(worker: JobExecutorHarness) -> None:
-    there = SiteLayout("there", worker.directory / "there")
-    stager, (first, second) = (
-        JobFileStager(worker.target, worker.site, there),
-        (worker.make_assignment(attempt=n) for n in (1, 2)),
-    )
-    for name in ("cached", "new"):
-        (worker.run_dir / name).write_text(name)
-    await stager.stage_inputs(first.dispatch, JobSpec(argv=["true"], inputs=["cached"]))
-    directory = stager.get_work_dir(second.ref)
-    await stager.stage_inputs(
-        second.dispatch, JobSpec(argv=["true"], inputs=["cached", "new"]), lambda _: shutil.rmtree(directory.parent)
-    )
-    assert sorted(path.name for path in directory.iterdir()) == ["cached", "new"]
+async def test_polls_of_a_silent_job_slow_down_until_it_prints(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timeouts, wait = list[float](), asyncio.wait
 
+    async def record(futures: Any, **options: Any) -> Any:
+        if options.get("timeout") and asyncio.current_task() is job:
+            timeouts.append(options["timeout"])
+            options["timeout"] = 0.01
+        return await wait(futures, **options)
 
-async def test_job_resumes_from_remote_checkpoint(worker: JobExecutorHarness) -> None:
-    script = 'cd "$WARRENER_CHECKPOINT"; [ -z "$WARRENER_RESUME" ] || exec cat state; echo half > state; exit 85'
-    assert (await worker.expect_failure(worker.make_assignment(script, checkpoint={"exit": 85}))).exit_code == 85
-    await worker.executor.execute(worker.make_assignment(script, checkpoint={"exit": 85}, attempt=2))
-    assert worker.output["stdout"] == "half\n"
-
-
-async def test_fresh_start_sees_no_checkpoint_and_old_one_is_removed(worker: JobExecutorHarness) -> None:
-    script = 'cd "$WARRENER_CHECKPOINT"; echo "resume=${WARRENER_RESUME:-}" $(ls -A . ..); echo old > state'
-    await worker.executor.execute(worker.make_assignment(script, checkpoint={"exit": 85}))
-    worker.output["stdout"] = ""
-    await worker.executor.execute(worker.make_assignment(script, checkpoint={"exit": 85}, attempt=2, first_attempt=2))
-    assert worker.output["stdout"] == "resume= .: ..: 2\n"
-
-
-async def test_remote_jobs_get_source_files(worker: JobExecutorHarness, tmp_path: Path) -> None:
-    (project := tmp_path / "project").mkdir()
-    (project / "words").write_text("words ")
-    jobs = [("declared", {"inputs": ["words"]}), ("undeclared", {}), ("edited", {})]
-    for attempt, (text, files) in enumerate(jobs, 1):
-        (project / "show.sh").write_text(f"cat words; echo {text}")
-        await worker.executor.execute(
-            worker.make_assignment("sh show.sh", attempt=attempt, directory=str(project), **files)
-        )
-    assert worker.output["stdout"] == "words declared\nwords undeclared\nwords edited\n"
+    monkeypatch.setattr(asyncio, "wait", record)
+    script = f"for f in print end; do until [ -e {cluster.data}/$f ]; do sleep 0.1; done; echo $f; done"
+    job = asyncio.create_task(cluster.run(script))
+    try:
+        await wait_until(lambda: MAX_REMOTE_POLL_INTERVAL_S in timeouts)
+        timeouts.clear()
+        (cluster.data / "print").touch()
+        await wait_until(lambda: LOG_POLL_INTERVAL_S in timeouts)
+    finally:
+        (cluster.data / "print").touch()
+        (cluster.data / "end").touch()
+        await job

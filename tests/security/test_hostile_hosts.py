@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 
-from tests.support.job_executor_harness import JobExecutorHarness
-from warrener.core.errors import TaskFailedError
+from warrener.files.base import AbsoluteInputs
+from warrener.files.manifest import Entry
+from warrener.files.workspace import WorkspacePlan, open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import JobHandle, JobStatusUnknown
+from warrener_plugins.hpc.remote.store import SshJobHost
 from warrener_plugins.hpc.remote.target import RemoteTarget
-from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_plugins.testing.targets import REF
 
 
 class HostileChannel:
@@ -39,31 +42,39 @@ def target(**answers: Callable[[], Any]) -> RemoteTarget:
     return RemoteTarget(connect, Random())
 
 
-def file(name: str, kind: str = "file", mode: int = 0o777, link: str = "") -> list[Any]:
-    return [name, kind, mode, 0, "", link]
+def make_host(directory: Path, **answers: Callable[[], Any]) -> SshJobHost:
+    there, here = SiteLayout("there", Path("/there")), SiteLayout("here", directory)
+    return SshJobHost(target(**answers).call_for_files, there, "hpc", store_name="hpc", own_site=here, roots=None)
 
 
-async def fetch(worker: JobExecutorHarness, *files: list[Any]) -> None:
-    """Download the job output `out` from a host that offers these files."""
-    carried = JobFileStager(
-        target(cache_outputs=lambda: list(files), fetch=lambda: b""), worker.site, SiteLayout("there", Path("/there"))
-    )
-    await carried.download_outputs(worker.make_assignment(outputs=["out"]).dispatch, ["out"])
+@pytest.mark.parametrize("entry", [["out", "file", 0o4755], ["out", "file", 0o644, 0, 0, "../key"], ["out", "fifo"], 7])
+async def test_malformed_output_is_rejected(tmp_path: Path, entry: Any) -> None:
+    with pytest.raises(OSError, match="malformed response"):
+        await make_host(tmp_path, collect=lambda: [[entry], [], 0, [], ""]).collect(REF, "p")
 
 
-async def test_host_cannot_change_worker_file_through_symlink(tmp_path: Path) -> None:
-    worker, key = JobExecutorHarness(tmp_path), tmp_path / "key"
-    key.touch(0o600)
-    with pytest.raises(TaskFailedError, match="cannot download the job's outputs"):
-        await fetch(worker, file("out", "link", link=str(key)), file("out", "directory"))
-    assert key.stat().st_mode & 0o777 == 0o600
+async def test_output_cannot_refer_to_files_or_stores_of_the_worker(tmp_path: Path) -> None:
+    honest = Entry("out", "file", 0o644, 0, 10**6, "0" * 64)
+    forged = honest._replace(store="other", task=3, is_in_project=True, source="/etc/passwd")
+    collected = await make_host(tmp_path, collect=lambda: [[forged], [], 0, [], ""]).collect(REF, "p")
+    assert collected.entries == [honest]
 
 
-@pytest.mark.parametrize("name", ["out/../../../x", "out/a\0b", "out/" + "a/" * 5_000 + "x"])
-async def test_host_cannot_create_file_at_invalid_path(tmp_path: Path, name: str) -> None:
-    with pytest.raises(TaskFailedError, match="cannot download the job's outputs"):
-        await fetch(JobExecutorHarness(tmp_path), file(name))
-    assert not [path for path in tmp_path.rglob("*") if path.name in ("a", "x")]
+async def test_host_cannot_add_inputs_or_request_other_contents(tmp_path: Path) -> None:
+    host = make_host(tmp_path, inspect=lambda: [Entry("in", "file", digest="0" * 64)], fill=lambda: ["0" * 64])
+    with pytest.raises(OSError, match="malformed response"):
+        await host.inspect("p", AbsoluteInputs(["/in"], []))
+    with pytest.raises(OSError, match="not an input of the job"):
+        await host.fill(REF, "p", WorkspacePlan([Entry("/in", "file", digest="0" * 64)]))
+
+
+@pytest.mark.parametrize("item", [b"forged", [2 * 10**6, 0o644, 0], [2**62, 0o644, 0], "text"])
+async def test_forged_content_is_not_stored(tmp_path: Path, item: Any) -> None:
+    host = make_host(tmp_path, get_batch=lambda: [item], read_chunk=lambda: bytes(10**6))
+    local = open_store(SiteLayout("here", tmp_path), "p")
+    with suppress(OSError):
+        await host.get_store("p").get(["0" * 64], local, lambda _: None)
+    assert [path for path in local.root.rglob("*") if path.is_file()] == []
 
 
 async def test_endless_job_listing_is_rejected() -> None:
@@ -74,8 +85,8 @@ async def test_endless_job_listing_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("text", [None, 7, [], [["JobFinished"]], [["JobFinished", {"exit_code": "x"}]], [[[], {}]]])
-async def test_malformed_poll_response_yields_status_unknown(tmp_path: Path, text: Any) -> None:
-    job = JobHandle(JobExecutorHarness(tmp_path).make_assignment().ref, "")
+async def test_malformed_poll_response_yields_status_unknown(text: Any) -> None:
+    job = JobHandle(REF, "")
     assert isinstance((await target(poll=lambda: text).poll([job], 0))[job.ref], JobStatusUnknown)
 
 

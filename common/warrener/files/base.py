@@ -30,6 +30,12 @@ wait_reporter: ContextVar[WaitReporter] = ContextVar("wait_reporter", default=ig
 """Tells users why a store or a host keeps the current asyncio task waiting. `SiteFiles.open` sets it."""
 
 
+class TargetOutage(str):
+    """A message for a `WaitReporter` that says that the job's own target cannot be reached."""
+
+    __slots__ = ()
+
+
 class MissingContentError(TaskFailedError):
     """The outputs of upstream tasks are in no store. `tasks` has their numbers, and the scheduler decides what to do.
 
@@ -164,4 +170,12 @@ class RemoteJobHost(JobHost, Protocol):
 
     async def match_paths(self, pattern: str) -> list[str]:
         """Return the paths that match an absolute pattern. Raise `TaskFailedError` if one is not allowed."""
+        ...
+
+    async def locate(self, project: str, keys: Sequence[str]) -> dict[str, str]:
+        """Return the path of each content that the host's store has, after verifying it."""
+        ...
+
+    async def add_host_files(self, project: str, entries: Sequence[Entry]) -> None:
+        """Copy the file at the `source` of each entry into the host's store. Raise `OSError` if one does not match."""
         ...

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
 import secrets
 import time
@@ -24,6 +25,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.base import ProgressReporter, wait_reporter
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore, StoredContent
+from warrener.files.manifest import Entry
 from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_directory, open_regular_file, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
@@ -112,7 +114,15 @@ class RelayedStore:
         """Return the paths on the host that match an absolute pattern. Raise `TaskFailedError` for a forbidden one."""
         return [*await self._request("match_paths", [pattern])]
 
-    async def _request(self, method: str, args: list[str], on_progress: ProgressReporter = lambda _: None) -> Any:
+    async def locate(self, keys: Collection[str]) -> dict[str, str]:
+        """Return the path on the host of each content that is intact there."""
+        return dict(await self._request("locate", [*keys]))
+
+    async def add_host_files(self, entries: Sequence[Entry]) -> None:
+        """Store copies of files that are on the host, at the `source` of each entry."""
+        await self._request("add_host_files", [*entries])
+
+    async def _request(self, method: str, args: list[Any], on_progress: ProgressReporter = lambda _: None) -> Any:
         name = secrets.token_hex(8)
         request_path, reply_path = self._directory / "requests" / name, self._directory / "replies" / name
         report_wait, reason = wait_reporter.get(), ""
@@ -159,13 +169,14 @@ def register_host(site: SiteLayout, task_queues: Iterable[str], record: HostReco
     for path in (site.remote_dir / f"{queue}.queue" for queue in task_queues):
         if record is None:
             path.unlink(missing_ok=True)
-        elif read_message(path) != [*record]:
+        else:
             write_message(path, record)
 
 
 def list_hosts(site: SiteLayout) -> dict[str, HostRecord]:
-    """Return the host of each task queue whose jobs have a store of their own. This blocks."""
-    return {path.stem: HostRecord(*found) for path in site.remote_dir.glob("*.queue") if (found := read_message(path))}
+    """Return the host of each task queue whose jobs have a store of their own, the latest first. This blocks."""
+    paths = sorted(site.remote_dir.glob("*.queue"), key=os.path.getmtime, reverse=True)
+    return {path.stem: HostRecord(*found) for path in paths if (found := read_message(path))}
 
 
 def list_requests(site: SiteLayout, store: str) -> list[Path]:

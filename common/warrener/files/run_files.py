@@ -140,6 +140,7 @@ class RunFiles:
 
     Attributes:
         local: The project's store in the directory of the worker's site.
+        has_home: Whether the run's home store is another one.
     """
 
     def __init__(
@@ -150,7 +151,7 @@ class RunFiles:
         report_wait: WaitReporter,
         run_site: RunSite | None = None,
     ) -> None:
-        self._run_site = run_site
+        self._run_site, self.has_home = run_site, home is not None
         self._site, self._project, self._home, self._report_wait = site, project, home, report_wait
         self.local = open_store(site.site, project)
 

@@ -9,9 +9,8 @@ import asyncio
 import os
 import re
 import signal
-import tempfile
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from hashlib import sha256
@@ -25,12 +24,15 @@ import pytest_asyncio
 from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import JobFile
+from warrener.files.base import JobHost
+from warrener.files.digests import DigestCache
+from warrener.files.directory_store import DirectoryStore
+from warrener.files.manifest import Entry
+from warrener.files.workspace import WorkspacePlan, get_job_dir
 from warrener.targets.base import (
     AfterCommand,
     BeforeCommand,
     CheckpointConfig,
-    EphemeralFileTarget,
     FailoverStore,
     Job,
     JobActive,
@@ -42,7 +44,6 @@ from warrener.targets.base import (
     JobStatusUnknown,
     LeaseEnforcingTarget,
     Target,
-    TargetFileStore,
 )
 
 REF: Final = AttemptRef(RunId("0123456789abcdef"), 2, 1)
@@ -63,8 +64,9 @@ echo started
 wait
 """
 _RECORD_RUN: Final = "od -An -N8 -tx8 /dev/urandom | tee -a runs"
+_PROJECT: Final = "suite"
 _DATA: Final = b"carrots\n" * 50_000
-_FILE: Final = JobFile("data", "file", 0o644, len(_DATA), sha256(_DATA).hexdigest())
+_INPUT: Final = Entry("in/data", "file", 0o751, 1_600_000_000 * 10**9, len(_DATA), sha256(_DATA).hexdigest(), task=1)
 
 JobFactory = Callable[..., Job]
 """Builds a job from its command (the positional arguments) and from other fields of `Job` (the keyword arguments)."""
@@ -188,12 +190,6 @@ async def _read_stored_run_ids(target: Target, job: JobFactory) -> set[str]:
     return await _read_run_ids(target, await start_job(target, job("cat", "runs"), ref=_NEXT_REF))
 
 
-async def _upload(remote_store: TargetFileStore, directory: Path, data: bytes) -> None:
-    with tempfile.TemporaryFile(buffering=0) as file:
-        file.write(data)
-        await remote_store.upload(directory, _FILE, file.fileno(), lambda _: None)
-
-
 class _JobExpiryScenario(NamedTuple):
     """A way in which a job runs out of time, and the stop reason that it must report."""
 
@@ -225,7 +221,7 @@ class _JobFixtures:
 class TargetTestSuite(_JobFixtures):
     """The tests that every `Target` must pass. A subclass provides a `TargetTestbed` as the fixture `testbed`.
 
-    The tests of `LeaseEnforcingTarget` and `TargetFileStore` are skipped if the target does not implement them.
+    The tests of `LeaseEnforcingTarget` are skipped if the target does not implement it.
     """
 
     @pytest.fixture
@@ -236,12 +232,6 @@ class TargetTestSuite(_JobFixtures):
     async def _cancel_remaining_jobs(self, testbed: TargetTestbed) -> AsyncIterator[None]:
         yield
         await cancel_all(testbed.make_target())
-
-    @pytest.fixture
-    def remote_store(self, target: Target) -> TargetFileStore:
-        if not isinstance(target, TargetFileStore):
-            pytest.skip("this target's jobs see the files of the worker's host")
-        return target
 
     @pytest.fixture(params=["timeout", "lease"])
     def expiry(self, request: pytest.FixtureRequest, target: Target) -> _JobExpiryScenario:
@@ -680,27 +670,80 @@ class TargetTestSuite(_JobFixtures):
         assert (await _wait_for_result(target, started)).exit_code == 0
         assert (await read_output(target, started))["both"] == "x\nxx\nxxx\n"
 
-    # File transfers, for targets that implement `TargetFileStore`
 
-    async def test_file_is_uploaded_once_and_downloaded_unchanged(
-        self, remote_store: TargetFileStore, work_dir: Path
-    ) -> None:
-        first, second = work_dir / "first/files", work_dir / "second/files"
-        assert set(await remote_store.fill_from_cache(first, [_FILE])) == {_FILE.sha256}
-        await _upload(remote_store, first, _DATA)
-        for directory in (first, second):
-            assert not await remote_store.fill_from_cache(directory, [_FILE])
-            if not isinstance(remote_store, EphemeralFileTarget):  # There, the directory exists only while a job runs.
-                assert list(await remote_store.cache_outputs(directory, [_FILE.name])) == [_FILE]
-            assert b"".join([chunk async for chunk in remote_store.download(directory, _FILE)]) == _DATA
+JobRunner = Callable[[str, WorkspacePlan], Awaitable[JobHandle]]
+"""Fills a directory according to a plan, runs a shell script there, and returns when that has ended."""
 
-    async def test_upload_fails_if_file_changed_after_hashing(
-        self, remote_store: TargetFileStore, work_dir: Path
+
+class JobHostTestSuite(_JobFixtures):
+    """The tests that every `JobHost` must pass. A subclass provides the fixture `host`, and its `target`."""
+
+    @pytest_asyncio.fixture
+    async def run(self, host: JobHost, target: Target, job: JobFactory, tmp_path: Path) -> AsyncIterator[JobRunner]:
+        async def run(script: str, plan: WorkspacePlan) -> JobHandle:
+            (source := tmp_path / "source").write_bytes(_DATA)
+            await host.get_store(_PROJECT).put({_INPUT.key: source}, lambda _: None)
+            assert await host.fill(REF, _PROJECT, plan) == set()
+            placed = job(*shell(script), outputs=plan.outputs, input_list=str(host.site.get_input_list(REF)))
+            started = await start_job(target, replace(placed, directory=get_job_dir(host.site, REF, ())))
+            assert isinstance(await wait_for_end(target, started), JobFinished)
+            return started
+
+        yield run
+        await cancel_all(target)
+        await host.remove(REF)
+
+    async def test_fill_returns_the_contents_that_the_store_lacks(self, host: JobHost) -> None:
+        unknown = _INPUT._replace(digest="0" * 64)
+        assert await host.fill(REF, _PROJECT, WorkspacePlan([unknown])) == {unknown.key}
+
+    async def test_input_is_a_regular_file_with_its_mode_and_time(self, target: Target, run: JobRunner) -> None:
+        started = await run("stat -c '%F %a %Y' in/data; sha256sum < in/data", WorkspacePlan([_INPUT]))
+        assert (await read_output(target, started))["both"] == f"regular file 751 1600000000\n{_INPUT.digest}  -\n"
+
+    async def test_outputs_reach_the_store_and_can_be_collected_again(
+        self, host: JobHost, run: JobRunner, tmp_path: Path
     ) -> None:
-        directory = work_dir / "first/files"
-        with pytest.raises(OSError, match="modified during the transfer"):
-            await _upload(remote_store, directory, _DATA.upper())
-        assert set(await remote_store.fill_from_cache(directory, [_FILE])) == {_FILE.sha256}
+        script = "umask 027; mkdir out; head -n 1 in/data > out/first; ln -s first out/link; touch other"
+        await run(script, WorkspacePlan([_INPUT], ["out"], context="kept"))
+        collected = await host.collect(REF, _PROJECT)
+        assert [(entry.path, entry.kind, entry.mode, entry.target) for entry in collected.entries] == [
+            ("out", "removed", 0, ""),
+            ("out", "directory", 0o750, ""),
+            ("out/first", "file", 0o640, ""),
+            ("out/link", "link", 0, "first"),
+        ]
+        assert ([*collected.discarded], collected.context) == (["other"], "kept")
+        assert [*(await host.collect(REF, _PROJECT)).entries] == [*collected.entries]
+        await host.remove(REF)
+        key, local = collected.entries[2].key, DirectoryStore(tmp_path / "received", DigestCache(tmp_path / "digests"))
+        assert await host.get_store(_PROJECT).get([key], local, lambda _: None) == set()
+        assert local.read(key) == b"carrots\n"
+
+    async def test_job_without_declared_outputs_leaves_what_it_has_changed(self, host: JobHost, run: JobRunner) -> None:
+        await run("mv in/data moved", WorkspacePlan([_INPUT]))
+        entries = (await host.collect(REF, _PROJECT)).entries
+        assert [(entry.path, entry.kind) for entry in entries] == [("in/data", "removed"), ("moved", "file")]
+
+    @pytest.mark.parametrize(
+        ("script", "message"),
+        [
+            ("true", "its output out does not exist"),
+            ("touch out; echo >> in/data", "the input in/data was modified"),
+            ("ln -s /etc/passwd out", "the output out is a link to /etc/passwd"),
+        ],
+    )
+    async def test_unusable_result_is_an_error_that_names_the_file(
+        self, host: JobHost, run: JobRunner, script: str, message: str
+    ) -> None:
+        await run(script, WorkspacePlan([_INPUT], ["out"]))
+        with pytest.raises(TaskFailedError, match=message):
+            await host.collect(REF, _PROJECT)
+
+    async def test_files_of_a_failed_job_are_reported(self, host: JobHost, run: JobRunner) -> None:
+        await run("echo why > log; exit 1", WorkspacePlan([_INPUT], ["out"]))
+        failed = await host.keep_failed(REF, _PROJECT, ["log"])
+        assert ([*failed.written], failed.tails, bool(failed.directory)) == (["log"], {"log": "why\n"}, True)
 
 
 WorkerFactory = Callable[[], tuple[Target, FailoverStore]]

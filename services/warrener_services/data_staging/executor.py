@@ -31,6 +31,7 @@ from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import has_scheme
 from warrener.files.manifest import FileView, is_selected
+from warrener.files.relay import RelayedStore
 from warrener.files.run_files import SiteFiles
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
@@ -58,6 +59,11 @@ from warrener_services.data_staging.item_readers import list_glob_page, read_fil
 from warrener_services.data_staging.publishing import BucketPublisher, PublishResult, publish_to_directory
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 from warrener_services.data_staging.transfers.file import FileUrlTransfer
+from warrener_services.data_staging.transfers.job_host import (
+    copy_into_host_store,
+    find_host_stores,
+    open_outputs_on_host,
+)
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 _MAX_LOGGED_PATHS: Final = 1_000
@@ -128,6 +134,8 @@ class _StageItemTransfer(NamedTuple):
     item: StageItemSpec
     reader: Transfer
     writer: WritableTransfer
+    host_store: RelayedStore | None = None
+    """The store on the host of the source, if the run's jobs may use it."""
 
     def normalize_destination(self) -> str:
         """Return a canonical form of the destination, so that different spellings compare equal."""
@@ -240,15 +248,17 @@ class StageExecutor:
     ) -> _StageItemTransfer:
         writer = _get_transfer(self._transfers, item.to, spec) if has_scheme(item.to) else run
         assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
+        stores = await run_in_thread(find_host_stores, run, item.source if item.is_incoming else item.to)
         if has_scheme(item.source):
-            return _StageItemTransfer(item, _get_transfer(self._transfers, item.source, spec), writer)
+            host_store = stores[0] if stores and item.is_incoming else None
+            return _StageItemTransfer(item, _get_transfer(self._transfers, item.source, spec), writer, host_store)
         if not (entries := await run_in_thread(lambda: [*upstream.resolve_links(normalize_path(item.source))])):
             raise TaskFailedError(
                 FailureCause.STAGE,
                 f"cannot stage {item.source}: it is not among the outputs of this task's upstream tasks; add the task "
                 f"that writes it to needs, or write file:{item.source} for a file in the workflow's directory",
             )
-        return _StageItemTransfer(item, await run.check_out(entries), writer)
+        return _StageItemTransfer(item, await open_outputs_on_host(entries, item.to, stores, run), writer)
 
     async def _copy_when_logged_in(
         self, copies: Sequence[_StageItemTransfer], run: TaskDirectoryTransfer, assignment: AssignedAttempt
@@ -274,6 +284,9 @@ class StageExecutor:
         progress = StagingProgressTracker(assignment, len(copies))
 
         async def try_copy(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
+            if copy.host_store is not None and isinstance(copy.reader, DirectoryCapableTransfer):
+                if files := await copy_into_host_store(copy.item, copy.reader, copy.host_store, run):
+                    return files
             if copy.item.is_directory:
                 return await _copy_directory(copy, run, progress)
             return [await self._copy_file(copy, run, assignment, progress)]
@@ -299,7 +312,7 @@ class StageExecutor:
         assignment: AssignedAttempt,
         progress: StagingProgressTracker,
     ) -> TransferredFile:
-        item, reader, writer = copy
+        item, reader, writer, _ = copy
 
         async def store(source: TransferSourceFile) -> TransferredFile:
             expected = replace(source, sha256=item.sha256 or source.sha256)
@@ -363,7 +376,7 @@ def _get_transfer(transfers: TransferRegistry, url: str, request: StageTaskSpec 
 async def _copy_directory(
     copy: _StageItemTransfer, run: TaskDirectoryTransfer, progress: StagingProgressTracker
 ) -> Sequence[TransferredFile]:
-    item, reader, writer = copy
+    item, reader, writer, _ = copy
     assert isinstance(reader, DirectoryCapableTransfer)
     assert isinstance(writer, DirectoryCapableTransfer)
     return await transfer_directory(

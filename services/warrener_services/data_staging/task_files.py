@@ -29,11 +29,11 @@ class TaskDirectoryTransfer(DirectoryTransfer):
 
     def __init__(self, assignment: AssignedAttempt, files: RunFiles) -> None:
         site, dispatch = assignment.site, assignment.dispatch
-        self._assignment, self.files = assignment, files
+        self.assignment, self.files = assignment, files
         super().__init__(site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / ".staging" / str(dispatch.n))
         self._outgoing = site.get_attempt_work_dir(dispatch.ref)
         self.outputs: dict[str, Entry] = {}
-        """The incoming files that are in the store already."""
+        """The incoming files that are in a store already."""
 
     async def check_out(self, entries: Sequence[Entry]) -> DirectoryTransfer:
         """Return a transfer that reads files and directories of the run. Raises `MissingContentError` and `OSError`."""
@@ -68,17 +68,15 @@ class TaskDirectoryTransfer(DirectoryTransfer):
     def add_stored_output(self, name: str, digest: str, source: TransferSourceFile) -> bool:
         """Add an output with a source's metadata if the store has its content, and return whether so. This blocks."""
         with suppress(FileNotFoundError), self.files.local.open(digest) as descriptor:
-            mtime_ns = time.time_ns() if source.mtime_s is None else source.mtime_s * 10**9
-            mode = source.mode & ~_get_umask()
-            self.outputs[name] = Entry(name, "file", mode, mtime_ns, os.fstat(descriptor).st_size, digest)
+            self.outputs[name] = build_entry(name, digest, source, os.fstat(descriptor).st_size)
         return name in self.outputs
 
     def advertise(self, digest: str) -> None:
         """Tell the site's workers to advertise a stored download, so that tasks that need it come here. This blocks."""
-        directory = self._assignment.site.input_cache_dir
+        directory = self.assignment.site.input_cache_dir
         with suppress(OSError):
             directory.mkdir(exist_ok=True)
-            link = directory / f"{digest}.{self._assignment.dispatch.project}"
+            link = directory / f"{digest}.{self.assignment.dispatch.project}"
             link.symlink_to(os.path.relpath(self.files.local.get_path(digest), directory))
 
     async def commit(self, directories: Iterable[str] = ()) -> None:
@@ -87,9 +85,10 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         await run_in_thread(self.files.local.sync, [entry.key for entry in entries])
         time_ns = max((entry.mtime_ns for entry in entries), default=0)
         created = [Entry(name, "directory", 0o755, time_ns) for name in directories if name not in ("", ".")]
-        outputs = overlay([created, await self.files.share(entries)]).validate()
-        if outputs := await self.files.add_iteration(outputs, self._assignment.dispatch):
-            self._assignment.files = TaskFiles(await self.files.save(outputs), outputs.content_digest)
+        shared = await self.files.share([entry for entry in entries if not entry.store])
+        outputs = overlay([created, shared, [entry for entry in entries if entry.store]]).validate()
+        if outputs := await self.files.add_iteration(outputs, self.assignment.dispatch):
+            self.assignment.files = TaskFiles(await self.files.save(outputs), outputs.content_digest)
         await run_in_thread(shutil.rmtree, self.directory.path, ignore_errors=True)
 
     def remove_outgoing(self) -> None:
@@ -97,6 +96,12 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         for path in self._outgoing.rglob("*"):
             self.files.local.unlink(path)
         shutil.rmtree(self._outgoing, ignore_errors=True)
+
+
+def build_entry(name: str, digest: str, source: TransferSourceFile, size_bytes: int) -> Entry:
+    """Return the entry that a download of a file would get."""
+    mtime_ns = time.time_ns() if source.mtime_s is None else source.mtime_s * 10**9
+    return Entry(name, "file", source.mode & ~_get_umask(), mtime_ns, size_bytes, digest)
 
 
 def _get_umask() -> int:

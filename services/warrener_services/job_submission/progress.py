@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import UnavailableError
+from warrener.files.base import TargetOutage
 from warrener.messages.usage_and_progress import MAX_JOB_FIELD_CHARS, TargetJobReport
 from warrener.scheduling.attempt_progress import (
     AttemptProgressSample,
@@ -31,6 +32,7 @@ def report_wait(assignment: AssignedAttempt, reason: str, *, down: bool = False)
 
     `down` means that the job's target is unreachable.
     """
+    down |= isinstance(reason, TargetOutage)
     if assignment.redact is not None:
         reason = assignment.redact(reason)
     before, message = assignment.progress, shorten_reason(reason)

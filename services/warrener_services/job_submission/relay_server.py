@@ -12,6 +12,7 @@ from typing import Any
 from warrener.core.errors import TaskFailedError, describe_error
 from warrener.core.ids import is_project_name
 from warrener.files.base import ProgressReporter, RemoteJobHost, wait_reporter
+from warrener.files.manifest import Entry
 from warrener.files.relay import Reply, list_requests, read_message, write_message
 from warrener.files.workspace import open_store
 from warrener.fs.project_roots import current_project
@@ -107,4 +108,8 @@ class RelayServer:
                 return await store.delete(args)
             case "match_paths":
                 return await self._host.match_paths(*args)
+            case "locate":
+                return await self._host.locate(project, args)
+            case "add_host_files":
+                return await self._host.add_host_files(project, [*map(Entry._make, args)])
         raise OSError("the request has an unknown method")

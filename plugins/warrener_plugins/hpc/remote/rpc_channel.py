@@ -15,7 +15,7 @@ import structlog
 from warrener.core.backoff import Backoff
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, describe_error
-from warrener.files.base import wait_reporter
+from warrener.files.base import WaitReporter
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, DiskFullError
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.bootstrap import build_helper_archive
@@ -61,9 +61,13 @@ def translate_protocol_errors() -> Iterator[None]:
 
 
 async def call_with_retry(
-    call: Callable[..., Awaitable[Any]], method: str, params: Mapping[str, Any], rng: Random | None = None
+    call: Callable[..., Awaitable[Any]],
+    method: str,
+    params: Mapping[str, Any],
+    report_wait: WaitReporter,
+    rng: Random | None = None,
 ) -> Any:
-    """Call a method of a helper until that responds. Meanwhile, `wait_reporter` says why it does not."""
+    """Call a method of a helper until that responds. Meanwhile, `report_wait` is told why it does not."""
     backoff, reasons = Backoff(rng), set[str]()
     while True:
         try:
@@ -72,11 +76,11 @@ async def call_with_retry(
             if str(error) not in reasons:
                 log.warning("remote host unavailable, retrying", method=method, reason=str(error))
             reasons.add(str(error))
-            wait_reporter.get()(f"waiting for the remote host: {error}")
+            report_wait(str(error))
             await backoff.wait()
         else:
             if reasons:
-                wait_reporter.get()("")
+                report_wait("")
             return result
 
 

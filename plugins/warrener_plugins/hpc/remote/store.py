@@ -23,7 +23,7 @@ from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.ids import AttemptRef
-from warrener.files.base import AbsoluteInputs, ProgressReporter
+from warrener.files.base import AbsoluteInputs, ProgressReporter, wait_reporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
 from warrener.files.manifest import KEY_PATTERN, Entry, parse_entry
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, WorkspacePlan, open_store
@@ -246,6 +246,13 @@ class SshJobHost:
     async def match_paths(self, pattern: str) -> list[str]:
         return await self._connection.call(_NAMES, "match_paths", pattern=pattern, roots=self._list_roots())
 
+    async def locate(self, project: str, keys: Sequence[str]) -> dict[str, str]:
+        intact = {*await self._connection.call(_NAMES, "find_intact", project=project, keys=keys)}
+        return {key: str(open_store(self.site, project).get_path(key)) for key in keys if key in intact}
+
+    async def add_host_files(self, project: str, entries: Sequence[Entry]) -> None:
+        await self._connection.call(_ANYTHING, "add_host_files", project=project, entries=entries)
+
     async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
         del project
         found = await self._connection.call(
@@ -382,7 +389,7 @@ class _SiteClient:
                     raise TaskFailedError(FailureCause.LOST, message) from error
                 raise
 
-        return await call_with_retry(call, method, params)
+        return await call_with_retry(call, method, params, wait_reporter.get())
 
     async def call_once(self, method: str, **params: Any) -> Any:
         try:

@@ -17,6 +17,7 @@ from pydantic import TypeAdapter
 
 from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
+from warrener.files.base import TargetOutage, wait_reporter
 from warrener.targets.base import (
     FailoverHeartbeatRecord,
     Job,
@@ -159,14 +160,18 @@ class RemoteTarget:
 
         In that case this worker soon notices that it has been replaced, and shuts down.
         """
+
+        def report_wait(reason: str) -> None:
+            wait_reporter.get()(reason and TargetOutage(reason))
+
         try:
-            return await self._call_with_retry(method, **payload)
+            return await call_with_retry(self._call_once, method, payload, report_wait, self._rng)
         except FencedError:  # Being fenced is not a failure of the job.
             return await asyncio.get_running_loop().create_future()
 
     async def _call_with_retry(self, method: str, **payload: Any) -> Any:
         """Call a method, retrying with backoff until the helper responds."""
-        return await call_with_retry(self._call_once, method, payload, self._rng)
+        return await call_with_retry(self._call_once, method, payload, lambda _: None, self._rng)
 
     async def _call_once(self, method: str, **payload: Any) -> Any:
         return await (await self._get_channel()).call(method, **payload)

@@ -23,8 +23,9 @@ from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.files.base import AbsoluteInputs
 from warrener.files.digests import DigestCache, lock
-from warrener.files.workspace import Workspace, WorkspacePlan
-from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.files.manifest import Entry
+from warrener.files.workspace import Workspace, WorkspacePlan, open_store
+from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
@@ -176,6 +177,26 @@ class _TargetRpcHandler(StoreRpcHandler):
             return paths
 
         return await self._run(match)
+
+    async def find_intact(self, project: str, keys: list[str]) -> Any:
+        def is_intact(key: str) -> bool:
+            with suppress(FileNotFoundError), open_store(self._site, project).open(key):
+                return True
+            return False
+
+        return await self._run(lambda: [*filter(is_intact, keys)])
+
+    async def add_host_files(self, project: str, entries: list[Any]) -> None:
+        def add() -> None:
+            store, files = open_store(self._site, project), [*map(Entry._make, entries)]
+            for entry in files:
+                with suppress(FileNotFoundError), store.open(entry.key):
+                    continue
+                with open_regular_file(Path(entry.source)) as file:
+                    store.add_copy(entry, file.fileno())
+            store.sync(entry.key for entry in files)
+
+        await self._run(add)
 
     def _get_access(self, roots: list[str] | None) -> LocalAccess:
         if roots is None:

@@ -1,134 +1,145 @@
 """Stages files between a run and the SSH host of its jobs without passing them through this worker.
 
 The SFTP transfer at the other end of the copy applies the access rules as usual. Only the way of the content differs.
+If the host's job worker cannot help, the content passes through this worker after all.
 """
 
 from __future__ import annotations
 
-import os
-import secrets
+import posixpath
+from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
-from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.fs.job_files import JobFile, WaitReporter
-from warrener.fs.remote_files import MAX_EAGER_BYTES, RemoteStore, download_remote_files, list_stores
-from warrener.fs.remote_links import DOWNLOADS_DIR, lock_remote_link, read_remote_link
-from warrener.fs.site_layout import SiteLayout
-from warrener.fs.threads import run_in_thread
-from warrener.ssh.client import DEFAULT_SSH_PORT, SshHost
-from warrener.transfers.base import TransferredFile, TransferSourceFile
-from warrener.transfers.confined_paths import open_parent_dir
-from warrener.transfers.directory_listing import DirectoryEntry
-from warrener_services.data_staging.transfers.file import DirectoryTransfer, open_local_source
+from warrener.core.shell_and_paths import normalize_path
+from warrener.files.manifest import Entry, iter_parents
+from warrener.files.relay import RelayedStore, list_hosts
+from warrener.ssh.client import DEFAULT_SSH_PORT
+from warrener.transfers.base import DirectoryCapableTransfer, TransferredFile, TransferSourceFile
+from warrener.transfers.directory_listing import DirectoryEntry, get_base_dir, join_location
+from warrener.workflows.spec.task_kinds import StageItemSpec
+from warrener_services.data_staging.task_files import TaskDirectoryTransfer, build_entry
+from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 log = structlog.get_logger(__name__)
 
+_MIN_BYTES = 256 * 1024
+"""Less than this is simply downloaded."""
 
-def find_job_host_transfer(
-    site: SiteLayout, run_dir: Path, url: str, report_wait: WaitReporter
-) -> JobHostTransfer | None:
-    """Return the run's end of a copy from or to a URL, if that is an `sftp:` URL on a job host. This blocks."""
+
+def find_host_stores(run: TaskDirectoryTransfer, url: str) -> list[RelayedStore]:
+    """Return the stores on the host of an `sftp:` URL, the one that was used last first. This blocks.
+
+    There are none if they belong to several accounts, or if the run keeps all its files elsewhere.
+    """
+    site, project = run.assignment.site, run.assignment.dispatch.project
+    if run.files.has_home:
+        return []
     with suppress(ValueError):  # The SFTP transfer reports an invalid URL.
         parts = urlsplit(url)
-        wanted = (parts.hostname, parts.port or DEFAULT_SSH_PORT)
-        stores = [
-            store
-            for store in list_stores(site)
-            if (target := store.read_target()) and (target.host.lower(), target.port or DEFAULT_SSH_PORT) == wanted
+        wanted = ("sftp", parts.hostname, parts.port or DEFAULT_SSH_PORT)
+        hosts = [
+            host
+            for host in list_hosts(site).values()
+            if (parts.scheme, host.host.lower(), host.port or DEFAULT_SSH_PORT) == wanted
         ]
-        if stores and parts.scheme == "sftp":
-            return JobHostTransfer(site, run_dir, (parts.hostname or "", parts.port), stores, report_wait)
-    return None
+        if len({host.user for host in hosts}) == 1:
+            return [RelayedStore(site, project, name, can_wait=False) for name in dict.fromkeys(h.store for h in hosts)]
+    return []
 
 
-class JobHostTransfer(DirectoryTransfer):
-    """A run directory whose large files are read and written on an SSH host, in one of `stores`."""
+async def copy_into_host_store(
+    item: StageItemSpec, reader: DirectoryCapableTransfer, store: RelayedStore, run: TaskDirectoryTransfer
+) -> list[TransferredFile] | None:
+    """Make an incoming item an output of the task by a copy on its host, or return None if that is not possible.
+
+    The staging account computes the digests. That proves that it may read what the job worker's account copies.
+    """
+    directory = get_base_dir(item.source)
+    if item.is_directory:
+        manifest = await reader.build_manifest(item.source)
+        paths, size_bytes = [file.path for file in manifest.files], sum(file.size_bytes for file in manifest.files)
+    else:
+        async with reader.open(item.source) as source:
+            paths, size_bytes = [unquote(item.source.removeprefix(directory))], source.size_bytes or 0
+    if size_bytes < _MIN_BYTES:
+        return None
+    entries, files = list[Entry](), list[TransferredFile]()
+    for path, digest in zip(paths, await reader.compute_checksums(directory, paths), strict=True):
+        if digest is None or item.sha256 not in (None, digest):
+            return None
+        async with reader.open(join_location(directory, path)) as source:
+            assert source.remote_location is not None
+            name = normalize_path(item.to + path if item.is_directory else item.to)
+            entry = build_entry(name, digest, source, source.size_bytes or 0)
+            entries.append(entry._replace(store=store.name, source=source.remote_location[1]))
+            files.append(TransferredFile(path, entry.size_bytes, digest))
+    try:
+        await store.add_host_files(entries)
+    except OSError as error:
+        log.warning("cannot copy on the job host, copying through the worker", source=item.source, reason=str(error))
+        return None
+    run.outputs |= {entry.path: entry._replace(source="") for entry in entries}
+    return files
+
+
+async def open_outputs_on_host(
+    entries: Sequence[Entry], url: str, stores: Sequence[RelayedStore], run: TaskDirectoryTransfer
+) -> DirectoryTransfer:
+    """Return a transfer like `run.check_out`, which downloads a file in one of `stores` only if it is read here."""
+    paths: dict[str, str] = {}
+    for store in stores:
+        if keys := {entry.key for entry in entries if entry.store == store.name}:
+            with suppress(OSError):
+                paths |= await store.locate(keys)
+    local = await run.check_out([entry for entry in entries if entry.kind != "file" or entry.key not in paths])
+    return _HostOutputTransfer(local, run, entries, url, paths) if paths else local
+
+
+class _HostOutputTransfer(DirectoryTransfer):
+    """Reads `entries`. `paths` has the place of some of their contents on the host of `url`, and `local` the others."""
 
     def __init__(
-        self, site: SiteLayout, directory: Path, host: SshHost, stores: Sequence[RemoteStore], report_wait: WaitReporter
-    ) -> None:
-        super().__init__(site.runs_dir, directory)
-        self._site, self._host, self._report_wait = site, host, report_wait
-        self._stores = {store.name: store for store in stores}
-        active = [store for store in stores if store.is_active()]
-        users = {target.user for store in active if (target := store.read_target())}
-        self.destination = active[0] if len(users) == 1 else None
-        """The store for incoming files. With several accounts on the host, it is unknown which one will need them."""
+        self, local: DirectoryTransfer, run: TaskDirectoryTransfer, entries: Sequence[Entry], url: str,
+        paths: dict[str, str],
+    ) -> None:  # fmt: skip
+        super().__init__(local.directory.root, local.directory.path)
+        self._run, self._paths, self._host = run, paths, (urlsplit(url).hostname or "", urlsplit(url).port)
+        self._files = {entry.path: entry for entry in entries if entry.kind == "file"}
+        self._children = defaultdict[str, dict[str, DirectoryEntry]](dict)
+        for entry in entries:
+            for path in (entry.path, *iter_parents(entry.path)):
+                parent, name = posixpath.split(path)
+                self._children[parent][name] = DirectoryEntry(
+                    name, "file" if path in self._files else "directory", entry.size_bytes, entry.mtime_ns // 10**9
+                )
 
     @asynccontextmanager
     async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
-        file = self.resolve(location)
-        if (link := await run_in_thread(read_remote_link, file.path)) is None:
-            async with super().open(location) as source:
-                yield source
-            return
+        if (entry := self._files.get(normalize_path(location))) is None:
+            raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is a directory; write {location}/")
 
         async def read(start: int) -> AsyncIterator[bytes]:
-            await download_remote_files(self._site, self.directory.path, [location], self._report_wait)
-            async with open_local_source(file, location) as downloaded:
-                async for chunk in downloaded.read(start):
+            async with (await self._run.check_out([entry])).open(location) as source:
+                async for chunk in source.read(start):
                     yield chunk
 
-        mtime_s = int((await run_in_thread(file.path.lstat)).st_mtime)
-        source = TransferSourceFile(
-            location, read, link.size_bytes, mode=link.mode, mtime_s=mtime_s, sha256=link.sha256
+        yield TransferSourceFile(
+            location,
+            read,
+            entry.size_bytes,
+            mode=entry.mode | 0o600,
+            mtime_s=entry.mtime_ns // 10**9,
+            sha256=entry.digest,
+            remote_location=(self._host, self._paths[entry.key]) if entry.key in self._paths else None,
         )
-        if (store := self._stores.get(link.store)) is not None:
-            path = await store.request("locate", self._report_wait, name=location, link=link)
-            source = replace(source, remote_location=(self._host, path))
-        yield source
 
-    async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
-        return await self._copy_on_host(source, location) or await super().store(source, location)
-
-    async def store_staged(self, source: TransferSourceFile, location: str) -> TransferredFile:
-        return await self._copy_on_host(source, location) or await super().store_staged(source, location)
-
-    async def get_free_bytes(self, directory: str) -> int | None:
-        return None if self.destination else await super().get_free_bytes(directory)
-
-    async def _copy_on_host(self, source: TransferSourceFile, location: str) -> TransferredFile | None:
-        """Have the job worker keep a copy of a file, whose digest the staging account has computed on the host."""
-        run_dir, size_bytes, to = self.directory.path, source.size_bytes or 0, self.resolve(location)
-        if not (self.destination and source.remote_location and source.sha256 and size_bytes > MAX_EAGER_BYTES):
-            return None
-        file = JobFile(f"{DOWNLOADS_DIR}/{secrets.token_hex(8)}", "file", source.mode, size_bytes, source.sha256)
-
-        def move_link() -> None:
-            if source.mtime_s is not None:
-                os.utime(run_dir / file.name, (source.mtime_s, source.mtime_s), follow_symlinks=False)
-            with open_parent_dir(to, create=True) as parent_fd:
-                lock_remote_link(parent_fd, to.name)
-                os.rename(run_dir / file.name, to.name, dst_dir_fd=parent_fd)
-                os.fsync(parent_fd)
-
-        try:
-            await self.destination.request(
-                "keep", self._report_wait, run=run_dir.name, directory=str(run_dir.relative_to(self._site.root)),
-                sources=[(file, source.remote_location[1])],
-            )  # fmt: skip
-            await run_in_thread(move_link)
-        except (TaskFailedError, OSError) as error:
-            if isinstance(error, TaskFailedError) and error.cause is FailureCause.STAGE:
-                raise  # The host has no space, so the file could not be sent back there either.
-            log.warning(
-                "cannot copy on the job host, copying through the worker", source=source.name, reason=str(error)
-            )
-            return None
-        finally:
-            await run_in_thread((run_dir / file.name).unlink, missing_ok=True)
-        return TransferredFile(str(to), size_bytes, source.sha256)
+    async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
+        return [self._files[normalize_path(directory + path)].digest for path in paths]
 
     async def _list_directory(self, directory: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
-        def describe(entry: DirectoryEntry) -> DirectoryEntry:
-            link = read_remote_link(self.resolve(directory + path + entry.name).path)
-            return entry if link is None else replace(entry, kind="file", size_bytes=link.size_bytes)
-
-        entries = await super()._list_directory(directory, path, maximum)
-        return await run_in_thread(lambda: [*map(describe, entries)])
+        return [*self._children[posixpath.normpath(f"/{directory}{path}").lstrip("/")].values()][:maximum]
