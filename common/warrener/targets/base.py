@@ -19,15 +19,13 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import JobFile
-from warrener.fs.remote_links import RemoteLink
 
 DEFAULT_AFTER_TIMEOUT_S = 300.0
 """The default timeout of a job's `after` command."""
@@ -441,150 +439,6 @@ class EnvironmentProvidingTarget(Protocol):
 
 class DiskFullError(OSError):
     """The target's disk or the account's quota currently has no space for a job's files."""
-
-
-@runtime_checkable
-class TargetFileStore(Protocol):
-    """File transfer for a target whose jobs cannot see the worker's file system.
-
-    The target keeps a cache of files keyed by digest. An attempt's files stay in the cache until the attempt is cleaned
-    up. In every method, `directory` is the attempt's private directory on the target. All methods may raise `OSError`.
-    After a `DiskFullError`, that directory has been removed.
-    """
-
-    async def fill_from_cache(
-        self, directory: PurePath, files: Sequence[JobFile], shared: Collection[str] = ()
-    ) -> Collection[str]:
-        """Copy files from the cache into a directory, verifying each one.
-
-        A `RemoteFileTarget` also uses the files that it keeps, and may link those that `shared` names.
-
-        Returns:
-            The digests that are missing from the cache. The directory is complete only after a call that returns none.
-        """
-        ...
-
-    async def upload(self, directory: PurePath, file: JobFile, source: int, on_progress: Callable[[int], None]) -> None:
-        """Upload a file into the cache, where it appears only when it is complete and verified.
-
-        Concurrent requests for the same file share one transfer. A transfer that an earlier worker process left
-        unfinished is resumed.
-
-        Args:
-            directory: The attempt's directory on the target.
-            file: The file's name, size and digest.
-            source: An open descriptor of the local file.
-            on_progress: Called with the number of bytes that have arrived so far.
-        """
-        ...
-
-    async def keep_written_files(self, ref: AttemptRef, inline_files: Collection[str]) -> bool:
-        """Keep the files that a failed job has written, as `warrener.fs.written_files` describes.
-
-        Returns:
-            Whether any file was kept.
-        """
-        ...
-
-    async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        """Add the files in a directory that match the names to the cache, and return their entries.
-
-        Raises:
-            TaskFailedError: In the same cases as `warrener.fs.job_files.collect_files`.
-        """
-        ...
-
-    def download(self, directory: PurePath, file: JobFile, start: int = 0) -> AsyncIterator[bytes]:
-        """Yield the content of a file in a directory on the target, from the byte offset `start`."""
-        ...
-
-
-@runtime_checkable
-class RemoteFileTarget(TargetFileStore, Protocol):
-    """A remote target on which files can stay until they are needed elsewhere. All methods may raise `OSError`."""
-
-    async def connect(self) -> None:
-        """Raise `UnavailableError` if the target cannot be reached. The other methods wait in that case."""
-        ...
-
-    async def list_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        """Return the same entries as `cache_outputs`, without adding the files to the cache."""
-        ...
-
-    async def keep_files(self, files: Sequence[tuple[RemoteLink, str]], *, copy: bool) -> Collection[str]:
-        """Keep files until they are released, and return the digests of those whose content is not available.
-
-        Args:
-            files: Each link, with the path of its content on the target. The path is empty if the target should
-                already be keeping the same content for another link.
-            copy: Whether the paths belong to a user, and so must be copied and verified.
-        """
-        ...
-
-    async def locate_file(self, link: RemoteLink) -> str | None:
-        """Return the path of a remote file, or None if it was deleted or modified."""
-        ...
-
-    async def release_files(self, links: Sequence[RemoteLink]) -> None:
-        """Delete the files that are kept for these links."""
-        ...
-
-    async def inspect_inputs(
-        self, query: Mapping[str, Any], digest: str, watch: PurePath | None
-    ) -> list[tuple[JobFile, str]]:
-        """List a job's absolute inputs, each with a text that changes whenever the file is written.
-
-        Args:
-            query: The fields of `AbsoluteInputs`, `roots` as in `match_paths`, and the `host` to name in errors.
-                With `are_copies`, a new entry in a watched directory also counts as a change.
-            digest: `sha256` to hash the files, or `fast` to use their size and modification time instead.
-            watch: The directory of an attempt whose `list_changed_inputs` should cover these files.
-
-        Raises:
-            TaskFailedError: If a declared input is missing or not allowed.
-        """
-        ...
-
-    async def list_changed_inputs(self, directory: PurePath) -> Sequence[str]:
-        """Return the names of an attempt's shared or watched inputs that have changed since they were staged."""
-        ...
-
-    async def list_run_files(self, run_dir: PurePath, *, is_complete: bool) -> dict[str, str]:
-        """Call `warrener.fs.shared_files.list_versions` on the target.
-
-        The result includes `PURGE_MARKER`, unless the host has lost files since the last call with `is_complete`.
-        """
-        ...
-
-    async def copy_run_files(self, directory: PurePath, run_dir: PurePath, names: Sequence[str]) -> dict[str, str]:
-        """Call `warrener.fs.shared_files.copy_out` on the target."""
-        ...
-
-    async def update_run_files(
-        self, directory: PurePath, run_dir: PurePath, changes: Mapping[str, str]
-    ) -> dict[str, str]:
-        """Call `warrener.fs.shared_files.apply_changes` on the target."""
-        ...
-
-    async def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:
-        """Return the paths that match an absolute pattern. Raise `TaskFailedError` for any outside given `roots`."""
-        ...
-
-
-@runtime_checkable
-class EphemeralFileTarget(RemoteFileTarget, Protocol):
-    """A remote target on which each job has its own disk, which disappears when the job ends.
-
-    Jobs cannot share a run directory there, so each gets a copy: `run_dir` is always inside an attempt's directory, and
-    stands for `Job.directory`. Files that no attempt or link refers to may be deleted at any time.
-    """
-
-    async def list_written_files(self, ref: AttemptRef) -> Sequence[JobFile]:
-        """Return the files that an ended job has created or modified in `Job.directory`, except for returned files.
-
-        Only those with a digest can be downloaded. After a failure, they include what `select_partial_output` selects.
-        """
-        ...
 
 
 class FailoverHeartbeatRecord(NamedTuple):

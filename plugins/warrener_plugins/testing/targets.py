@@ -170,8 +170,7 @@ def _list_exit_codes(ended: JobFinished) -> list[tuple[str, int]]:
 async def _has_daemon_exited(target: Target, job: JobFactory) -> bool:
     """Return whether the background process that the test script `_START_DAEMON` started has exited.
 
-    This runs a second job, which tries to take the lock that the process holds. On an `EphemeralFileTarget`, jobs share
-    no files, so this cannot detect a surviving process.
+    This runs a second job, which tries to take the lock that the process holds.
     """
     started = await start_job(target, job("flock", "--nonblock", "lock", "true"), ref=_NEXT_REF)
     return (await _wait_for_result(target, started)).exit_code == 0
@@ -184,9 +183,7 @@ async def _read_run_ids(target: Target, started: JobHandle) -> set[str]:
 
 
 async def _read_stored_run_ids(target: Target, job: JobFactory) -> set[str]:
-    """Return the IDs that `_RECORD_RUN` has left in the job's directory, if that outlasts the job."""
-    if isinstance(target, EphemeralFileTarget):
-        return set()
+    """Return the IDs that `_RECORD_RUN` has left in the job's directory."""
     return await _read_run_ids(target, await start_job(target, job("cat", "runs"), ref=_NEXT_REF))
 
 

@@ -284,9 +284,8 @@ class StageExecutor:
         progress = StagingProgressTracker(assignment, len(copies))
 
         async def try_copy(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
-            if copy.host_store is not None and isinstance(copy.reader, DirectoryCapableTransfer):
-                if files := await copy_into_host_store(copy.item, copy.reader, copy.host_store, run):
-                    return files
+            if copy.host_store and (files := await copy_into_host_store(copy.item, copy.reader, copy.host_store, run)):
+                return files
             if copy.item.is_directory:
                 return await _copy_directory(copy, run, progress)
             return [await self._copy_file(copy, run, assignment, progress)]

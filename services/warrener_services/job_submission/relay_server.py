@@ -89,7 +89,7 @@ class RelayServer:
             task.cancel()
             await asyncio.wait([task])
 
-    async def _perform(self, request: Any, on_progress: ProgressReporter) -> Any:
+    async def _perform(self, request: Any, on_progress: ProgressReporter) -> Any:  # noqa: PLR0911 - one per method
         method, project, args = request
         if not is_project_name(project):
             raise OSError("the request has an invalid project")

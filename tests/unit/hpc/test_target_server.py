@@ -22,7 +22,7 @@ async def test_pagination_skips_no_job_while_others_are_deleted(monkeypatch: pyt
         return list(jobs.values())
 
     target: Any = SimpleNamespace(list_jobs=list_jobs)
-    served, after, reported = target_server._TargetRpcHandler(UNUSED, target, UNUSED, UNUSED), "", []
+    served, after, reported = target_server._TargetRpcHandler(UNUSED, target, UNUSED), "", []
     while page := await served.list_jobs(after):
         [(ref, _)] = page
         after = ref.file_name

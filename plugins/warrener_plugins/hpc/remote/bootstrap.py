@@ -24,6 +24,7 @@ _SHIPPED_MODULES = {
     "warrener": (
         "__init__.py",
         "core/__init__.py",
+        "core/closeable.py",
         "core/errors.py",
         "core/doctor_findings.py",
         "core/ids.py",

@@ -19,7 +19,7 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.files.manifest import Entry, iter_parents
 from warrener.files.relay import RelayedStore, list_hosts
 from warrener.ssh.client import DEFAULT_SSH_PORT
-from warrener.transfers.base import DirectoryCapableTransfer, TransferredFile, TransferSourceFile
+from warrener.transfers.base import DirectoryCapableTransfer, Transfer, TransferredFile, TransferSourceFile
 from warrener.transfers.directory_listing import DirectoryEntry, get_base_dir, join_location
 from warrener.workflows.spec.task_kinds import StageItemSpec
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer, build_entry
@@ -53,12 +53,13 @@ def find_host_stores(run: TaskDirectoryTransfer, url: str) -> list[RelayedStore]
 
 
 async def copy_into_host_store(
-    item: StageItemSpec, reader: DirectoryCapableTransfer, store: RelayedStore, run: TaskDirectoryTransfer
+    item: StageItemSpec, reader: Transfer, store: RelayedStore, run: TaskDirectoryTransfer
 ) -> list[TransferredFile] | None:
     """Make an incoming item an output of the task by a copy on its host, or return None if that is not possible.
 
     The staging account computes the digests. That proves that it may read what the job worker's account copies.
     """
+    assert isinstance(reader, DirectoryCapableTransfer)
     directory = get_base_dir(item.source)
     if item.is_directory:
         manifest = await reader.build_manifest(item.source)
