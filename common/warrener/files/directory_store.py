@@ -55,7 +55,7 @@ class DirectoryStore:
         """Return where the content with a key is kept. Raise `OSError` if the key is malformed."""
         if not KEY_PATTERN.fullmatch(key):
             raise OSError(f"{key[:100]!r} is not the key of any content")
-        return self.root / key[:2] / key
+        return self.root / f"{key[:2]}/{key}"
 
     def find_missing(self, keys: Iterable[str]) -> set[str]:
         """Return the keys that the store does not have. This does not verify the others."""

@@ -23,6 +23,7 @@ import shutil
 import stat
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -277,7 +278,7 @@ class Workspace:
 
     def _store_output(self, entry: Entry, path: Path, *, is_own: bool) -> None:
         try:
-            if is_own and path.is_relative_to(self.directory.resolve()) and path.lstat().st_nlink == 1:
+            if is_own and str(path).startswith(f"{self._real_dir}/") and path.lstat().st_nlink == 1:
                 self._store.adopt(entry.key, path)
                 return
             with suppress(FileNotFoundError), self._store.open(entry.key):
@@ -321,15 +322,19 @@ class Workspace:
         """Remove the directory, which may hold millions of files."""
         if os.path.lexists(self.directory):
             for name in placed.linked if (placed := self._read_plan()) else ():
-                if (path := self.directory.resolve() / name).resolve() == path:
+                if (path := self._real_dir / name).resolve() == path:
                     self._store.unlink(path)
             move_to_trash(self._site.work_dir, self.directory.name)
             empty_trash(self._site.work_dir, lambda: None)
 
+    @cached_property
+    def _real_dir(self) -> Path:
+        return self.directory.resolve()
+
     def _get_job_dir(self, plan: WorkspacePlan) -> Path:
         if plan.project_dir:
             return Path(plan.project_dir)
-        return self.directory.resolve() / "files" / _get_nesting(entry.path for entry in plan.inputs)
+        return self._real_dir / "files" / _get_nesting(entry.path for entry in plan.inputs)
 
     def _write(self, name: str, value: object) -> None:
         with open_directory(self.directory) as dir_fd:

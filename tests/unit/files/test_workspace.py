@@ -194,10 +194,8 @@ def test_source_that_changes_after_it_was_hashed_is_not_used(jobs: Jobs, tmp_pat
 @pytest.mark.parametrize("size", [1_000, LARGE_BYTES])
 def test_damaged_content_is_missing(jobs: Jobs, size: int) -> None:
     (entry,) = jobs.run(f"head -c {size} /dev/urandom > out")
-    bash(
-        f"sleep 0.02; cp -p {entry.key} ../time; chmod u+w {entry.key}; printf xxxx 1<> {entry.key}; touch -r ../time {entry.key}",
-        jobs.store.get_path(entry.key).parent,
-    )
+    path = jobs.store.get_path(entry.key)
+    bash(f"sleep 0.02; f={path}; cp -p $f time; chmod u+w $f; printf xxxx 1<> $f; touch -r time $f", jobs.site.root)
     assert jobs.list_missing([entry]) == {entry.key}
     assert jobs.store.find_missing([entry.key]) == {entry.key}
 
