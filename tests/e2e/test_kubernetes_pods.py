@@ -87,7 +87,11 @@ def test_shell_tasks_share_files_and_see_nothing_else_of_the_volume(project: Pro
         "inputs": ["large"],
     }
     project.run_workflow(
-        tasks={"inspect": inspect, "default": {"needs": ["inspect"], "shell": append}, "resume": resume},
+        tasks={
+            "inspect": inspect,
+            "default": {"needs": ["inspect"], "shell": append, "outputs": ["all"]},
+            "resume": resume,
+        },
         publish=["all"],
     )
     expected = f"{MIN_LINKED_BYTES} {get_ordinary_account().uid} unset 13 before hidden succeeded 42"
