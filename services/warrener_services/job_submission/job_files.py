@@ -55,6 +55,7 @@ from warrener.workflows.glob_items import list_glob_items, list_remote_glob_item
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 _MAX_FILL_ROUNDS = 4
@@ -272,7 +273,7 @@ class JobFiles:
         self, assignment: AssignedAttempt, spec: JobSpec, resolved: _Resolved, files: RunFiles,
         support: Sequence[Entry], report_wait: WaitReporter,
     ) -> list[ContainerMount]:  # fmt: skip
-        dispatch, warnings = assignment.dispatch, list[str]()
+        dispatch, warnings, spec = assignment.dispatch, list[str](), apply_default_image(spec, self._default_image)
         entries = [*resolved.inputs.entries, *await self._url_inputs.download(spec, files.local, report_wait)]
         if ignored := resolved.inputs.ignored:
             warnings.append(
