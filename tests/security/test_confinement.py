@@ -9,8 +9,8 @@ import pytest
 from tests.support.job_executor_harness import JobExecutorHarness, create_image_environment
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.fs.safe_io import open_resolved_file
-from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import FILES_FIELD
 from warrener.targets.base import ContainerMount
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.loader import load_workflow
@@ -34,7 +34,7 @@ IMAGE = f"sha256:{'0' * 64}"
         ),
         ("job", JOB | {"checkpoint": {}}),
         ("job", JOB | {"inputs": ["./../x"]}),
-        ("job", {CACHE_ATTEMPT_FIELD: {"job": JOB | {"function": "m:f"}}}),
+        ("job", {FILES_FIELD: {"queries": [{"job": JOB | {"function": "m:f"}}]}}),
         ("env", {}),
         *(("env", {"container": "debian", name: ["x"]}) for name in ("pip", "conda", "packages", "modules")),
         *(("env", {"container": name}) for name in ("/a.sif", "~/a", "/{{/../a", "https://h/a", "oras://h/a")),

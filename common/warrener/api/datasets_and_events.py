@@ -264,7 +264,6 @@ class ResultCacheStatsView(ResponseModel):
     executed: Int64
     failed: Int64
     lost: Int64
-    gone: Int64
     keys: Int64
 
 

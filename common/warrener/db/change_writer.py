@@ -196,6 +196,7 @@ _RUN_RULE_COLUMNS = (
     "blocked",
     "cancelled_by_operator",
     "has_files",
+    "hidden_tasks",
 )
 _SUBMISSION_COLUMNS = (
     "task_class",

@@ -261,6 +261,11 @@ def iter_parents(path: str) -> Iterator[str]:
         yield path
 
 
+def compute_fast_digest(entry: Entry) -> str:
+    """Return what stands for the digest of a file that is identified only by its size and modification time."""
+    return hashlib.sha256(f"{entry.size_bytes} {entry.mtime_ns}".encode()).hexdigest()
+
+
 def is_inner_path(path: str) -> bool:
     """Return whether a path is normalized and relative, and stays inside its base directory."""
     return len(path) <= _MAX_PATH_LENGTH and "\0" not in path and {"", ".", ".."}.isdisjoint(path.split("/"))

@@ -8,6 +8,7 @@ import re
 import time
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from cachetools import LRUCache
@@ -15,7 +16,7 @@ from cachetools import LRUCache
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
 from warrener.files.base import MissingContentError
-from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.files.manifest import Entry, Manifest, compute_fast_digest, iter_parents
 from warrener.files.run_directory import update_run_directory
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.fs.threads import run_in_thread
@@ -28,6 +29,7 @@ from warrener.messages.run_files import (
     PAGE_ENTRIES,
     AbsentFiles,
     DirectoryEntry,
+    ListedFile,
     RunFileRequest,
     RunFileResponse,
 )
@@ -42,6 +44,7 @@ _ABANDONED_S = 60.0
 _MAX_RUNNING = 32
 _MAX_PAGES = 300
 _MAX_LINK_HOPS = 16
+_LISTED_FILE_BYTES = 120
 _UNSUPPORTED_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters, and the surrogates that stand for the bytes of a name that is not UTF-8."""
 _LOST_MESSAGE = "it is no longer stored; to create it again, rerun its task"
@@ -130,11 +133,13 @@ class FileRequestHandler:
 
     async def _execute(self, request: RunFileRequest, examine_jobs: JobRequestHandler | None) -> RunFileResponse:
         try:
-            if request.action not in ("read", "view"):
+            if request.action not in ("read", "view", "list"):
                 return await examine_jobs(request) if examine_jobs else RunFileResponse(error="it has no job worker")
             files = self.stores.open(
                 request.project, run_site=RunSite(name=request.run_site) if request.run_site else None
             )
+            if request.action == "list":
+                return await _list_files(request.layers, request.start, files)
             if (tree := self._trees.get(key := (request.project, tuple(request.layers)))) is None:
                 view = await files.load(request.layers)
                 tree = self._trees[key] = await run_in_thread(lambda: _Tree.build(view.combine()))
@@ -178,6 +183,19 @@ def _list_directory(tree: _Tree, directory: str, start: int, files: RunFiles) ->
         elif not (file.tag and files.local.find_missing([file.key])):
             entries.append(DirectoryEntry(name=name, type="file", size_bytes=file.size_bytes))
     return RunFileResponse(entries=entries, next=end if end < len(paths) else None)
+
+
+async def _list_files(layers: Sequence[Layer], start: int, files: RunFiles) -> RunFileResponse:
+    manifests = await files.load_manifests({layer.manifest for layer in layers}, are_inputs=True)
+    found = ((one.task, entry) for one in layers for entry in manifests.get(one.manifest, ()) if entry.kind == "file")
+    listed, size_bytes, end = list[ListedFile](), 0, None
+    for task, entry in islice(found, start, None):
+        if (size_bytes := size_bytes + len(ascii(entry.path)) + _LISTED_FILE_BYTES) > PAGE_BYTES:
+            end = start + len(listed)
+            break
+        digest = "" if entry.digest == compute_fast_digest(entry) else entry.digest
+        listed.append(ListedFile(task, _make_printable(entry.path), entry.size_bytes, digest))
+    return RunFileResponse(files=listed, tasks=[one.task for one in layers if one.manifest not in manifests], next=end)
 
 
 async def _read(tree: _Tree, path: str, start: int, files: RunFiles) -> RunFileResponse:

@@ -19,7 +19,8 @@ states its broker user, which identifies the worker's pool.
     heartbeats.py          worker heartbeats
     usage_and_progress.py  resource usage and progress of attempts
     sensors.py             sensor checks and their results
-    cache.py               cache attempts, and the questions of dry runs about files
+    files.py               references to files, and the work on them that schedulers give to workers
+    run_files.py           a gateway's requests about files
     control.py             advisory messages between services, and run completion requests
     events.py              state change events and alerts
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 from pydantic import Field, StringConstraints
 
@@ -31,6 +31,7 @@ class RunFileRequest(MessageBody):
 
     - `read` returns a page of the file or directory `path` among the files of `layers`.
     - `view` makes the directory of `run` show the files of `layers`.
+    - `list` returns a page of the files in each of `layers`, which may also be manifests of inputs.
     - `inputs` answers the first few `queries`.
     - `glob` lists the items of a map.
     - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
@@ -42,7 +43,7 @@ class RunFileRequest(MessageBody):
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
-    action: Literal["read", "view", "inputs", "glob", "deleted", "remember"]
+    action: Literal["read", "view", "list", "inputs", "glob", "deleted", "remember"]
     run: RunIdText | None = None
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
@@ -67,6 +68,15 @@ class DirectoryEntry(MessageModel):
     type: Literal["file", "directory", "other"]
     size_bytes: _Size = 0
     """The size of a file."""
+
+
+class ListedFile(NamedTuple):
+    """A file in the manifest of the layer with the number `task`. `digest` is empty if the file was never read."""
+
+    task: int
+    path: _Path
+    size_bytes: _Size
+    digest: Annotated[str, Field(max_length=64)]
 
 
 class AbsentFiles(MessageModel):
@@ -105,5 +115,7 @@ class RunFileResponse(MessageBody):
     lost: AbsentFiles = AbsentFiles()
     """The files that are no longer stored."""
     answers: list[InputDigests] = Field(default=[])
+    files: list[ListedFile] = Field(default=[])
     tasks: list[int] = Field(default=[], max_length=MAX_DRY_RUN_TASKS)
+    """The tasks of the layers whose manifests, or whose temporary outputs, are missing."""
     items: list[Json] | None = Field(default=None, max_length=MAX_DRY_RUN_TASKS + 1)

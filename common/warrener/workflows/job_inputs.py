@@ -13,7 +13,6 @@ This module also runs on the hosts of jobs, where it can import only the standar
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import stat
@@ -29,7 +28,7 @@ from warrener.core.shell_and_paths import is_external_path, is_url, normalize_pa
 from warrener.files.base import AbsoluteInputs
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import MIN_LINKED_BYTES
-from warrener.files.manifest import Entry, FileView, PathPatterns, iter_parents, matches_glob
+from warrener.files.manifest import Entry, FileView, PathPatterns, compute_fast_digest, iter_parents, matches_glob
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_file, open_resolved_file, read_regular_file
 from warrener.transfers.local_access import LocalAccess, OtherDirectoryError
@@ -114,7 +113,7 @@ class SourceReader:
         if entry.kind != "file" or entry.digest or self._digests is None:
             return entry
         if is_fast and entry.size_bytes >= MIN_LINKED_BYTES:
-            return entry._replace(digest=hashlib.sha256(f"{entry.size_bytes} {entry.mtime_ns}".encode()).hexdigest())
+            return entry._replace(digest=compute_fast_digest(entry))
         if (known := self._known.get((entry.source, is_fast))) is None:
             with open_resolved_file(Path(entry.source)) as file:
                 digest, stats = self._digests.get_digest(file.fileno()), os.fstat(file.fileno())

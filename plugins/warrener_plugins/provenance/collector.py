@@ -1,4 +1,4 @@
-"""Collect the provenance of a run and its child runs, up to fixed limits. Outputs and logs are not included.
+"""Collect the provenance of a run and its child runs, up to fixed limits. It has no contents of files or logs.
 
 Provenance is meant to be published, so tokens and values that look like secrets are redacted from all text.
 """
@@ -8,12 +8,14 @@ from __future__ import annotations
 import json
 import re
 from bisect import insort
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from warrener.core.errors import ConflictError
+from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.redaction import REDACTED, is_secret_reference, redact_for_sharing
 from warrener.core.run_states import FINAL_RUN_STATES
@@ -23,9 +25,12 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskFilter, TaskRow
+from warrener.messages.files import Layer, TaskFiles, parse_task_files
+from warrener.sdk.encoding import VALUES_DIR
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.templates.compiler import compile_template
 from warrener_services.gateway.events.deferred_task_callbacks import DEFER_TOKEN
+from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _SECRET_NAME_PATTERN = re.compile(
     r"(?i)(?:password|passwd|secret|token|authorization|credentials?|(?:api|access|private|secret).?key)\Z"
@@ -85,9 +90,17 @@ def _map_leaves(value: Json, name: str, transform: Callable[[Json, str], Json], 
 
 
 T = TypeVar("T")
-RECORD_LIMITS = {"runs": 200, "tasks": 5_000, "attempts": 10_000, "versions": 5_000, "derivations": 20_000}
+RECORD_LIMITS = {
+    "runs": 200,
+    "tasks": 5_000,
+    "attempts": 10_000,
+    "versions": 5_000,
+    "derivations": 20_000,
+    "files": 20_000,
+}
 _MAX_TEXT_CHARS, _MAX_SPEC_CHARS, _MAX_DEFINITION_CHARS = 2_000, 16 * 1024, 1024 * 1024
 _BATCH_SIZE = 50
+_MANIFESTS_PER_REQUEST = 100
 
 
 class ProvenanceActivity(NamedTuple):
@@ -105,6 +118,20 @@ class ProvenanceActivity(NamedTuple):
     step: str = ""
     worker: str | None = None
     environment: str | None = None
+    files: TaskFiles = TaskFiles()
+
+
+class ProvenanceFile(NamedTuple):
+    """A file that a task has read or written. `sha256` is empty if only its size and time identified it."""
+
+    path: str
+    size_bytes: int
+    sha256: str
+
+    @property
+    def id(self) -> str:
+        """An ID that is the same in the task that writes a file and in those that read it."""
+        return f"file/{self.sha256 or self.size_bytes}/{self.path}"
 
 
 def get_producer_id(version: DatasetVersionRow) -> str:
@@ -128,6 +155,9 @@ class RunProvenance:
         """The task spec of each step. All items of a map share one step, and a child run's tasks are `outer/inner`."""
         self.environments: dict[str, str] = {}
         """The task specs that defined environments, keyed by the environment's digest."""
+        self.files: dict[str, list[ProvenanceFile]] = defaultdict(list)
+        """The files in the manifests of the attempts, by the digest of the manifest. `read_files` fills this."""
+        self._manifests: dict[RunId, list[str]] = defaultdict(list)
         self._runs = [*self._apply_limit("runs", [(run, "")])]
         for item, prefix in self._runs:
             self._read_run(item, prefix)
@@ -141,6 +171,34 @@ class RunProvenance:
             run.id, f"Run {run.id} of {run.workflow}", run.accepted_at, run.finished_at, error
         )
         self._read_versions()
+
+    async def read_files(self, client: SiteFileClient) -> None:
+        """Read the lists of the files that the attempts have read and written, from the stores of their runs."""
+        known = set[str]()
+        for run, _ in self._runs:
+            digests = [digest for digest in dict.fromkeys(self._manifests[run.id]) if digest and digest not in known]
+            known.update(digests)
+            for first in range(0, len(digests), _MANIFESTS_PER_REQUEST):
+                page = digests[first : first + _MANIFESTS_PER_REQUEST]
+                start: int | None = 0
+                layers = [Layer(n, digest) for n, digest in enumerate(page)]
+                while start is not None:
+                    try:
+                        response = await client.request(run, action="list", layers=layers, start=start)
+                    except NoWorkerError:
+                        self.omitted.add("the files, because no job worker at their site is responding")
+                        return
+                    if response.error or response.tasks:
+                        self.omitted.add("the files whose lists are no longer stored")
+                    listed = [
+                        f for f in response.files if not f.path.startswith(f"{VALUES_DIR}/") and f.task < len(page)
+                    ]
+                    for file in (kept := self._apply_limit("files", listed)):
+                        path = self._redactor.redact_text(file.path)
+                        self.files[page[file.task]].append(ProvenanceFile(path, file.size_bytes, file.digest))
+                    if len(kept) < len(listed):
+                        return
+                    start = response.next
 
     @property
     def omission_note(self) -> str:
@@ -182,6 +240,7 @@ class RunProvenance:
                     self._runs += self._apply_limit("runs", [(child, f"{step}/")])
                 for item in self._apply_limit("attempts", [*self._list_attempts(row)]):
                     self.step_specs.setdefault(step, spec_text)
+                    self._manifests[run.id] += (item.files.inputs, item.files.outputs)
                     description = item.description or (spec_text if spec_text != self.step_specs[step] else "")
                     self.attempts.append(
                         item._replace(step=step, description=description, environment=_get_environment_digest(spec))
@@ -218,7 +277,13 @@ class RunProvenance:
             error = self._format_message(row.cause or row.state, row.exit_code, row.message) if is_bad else ""
             description = "" if is_bad else self._format_message(row.message)
             yield ProvenanceActivity(
-                *get_names(row.attempt), row.started_at, row.finished_at, error, description, worker=row.worker
+                *get_names(row.attempt),
+                row.started_at,
+                row.finished_at,
+                error,
+                description,
+                worker=row.worker,
+                files=parse_task_files(row.files if row.state is TaskState.SUCCEEDED else None),
             )
 
     def _format_message(self, *parts: object) -> str:

@@ -61,6 +61,10 @@ def _add_attempt(prov: _ProvJsonBuilder, facts: RunProvenance, activity: Provena
     if digest := activity.environment:
         environment = prov.add("entity", f"environment/{digest}", digest=digest, value=facts.environments.get(digest))
         prov.relate("used", activity=attempt, entity=environment)
+    for relation, manifest in (("used", activity.files.inputs), ("wasGeneratedBy", activity.files.outputs)):
+        for file in facts.files.get(manifest, ()):
+            entity = prov.add("entity", file.id, label=file.path, sha256=file.sha256, size=file.size_bytes)
+            prov.relate(relation, activity=attempt, entity=entity)
     return attempt
 
 

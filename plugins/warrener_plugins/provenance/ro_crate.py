@@ -132,11 +132,21 @@ class _RoCrateBuilder:
             fields = {
                 "instrument": tools[attempt.step],
                 "location": worker,
-                "object": environment,
-                "result": produced[attempt.id],
+                "object": [*filter(None, [environment]), *self._add_files(attempt.files.inputs)],
+                "result": [*produced[attempt.id], *self._add_files(attempt.files.outputs)],
             }
             found[attempt.step].append(self._add_action(attempt, **fields))
         return found
+
+    def _add_files(self, manifest: str) -> list[Json]:
+        """Add the files of a manifest, whose contents the crate does not have, and return references to them."""
+        return [
+            self.add(
+                f"#{file.id}", "CreativeWork", name=file.path, contentSize=str(file.size_bytes),
+                identifier=file.sha256 and f"sha256:{file.sha256}",
+            )
+            for file in self._facts.files.get(manifest, ())
+        ]  # fmt: skip
 
     def _add_action(self, activity: ProvenanceActivity, **fields: Json) -> Json:
         status = "Failed" if activity.error else "Completed" if activity.ended_at else "Active"

@@ -14,6 +14,7 @@ from warrener_plugins.provenance.ro_crate import build_ro_crate
 from warrener_services.gateway.permissions import VIEW_OBJECT
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, requires
+from warrener_services.gateway.site_files import SiteFileClient
 
 router = APIRouter(tags=["runs"])
 _FormatParam = Annotated[Literal["ro-crate", "prov-json"], Query(alias="format")]
@@ -27,6 +28,7 @@ async def get_provenance(run: RunIdParam, gateway: GatewayDep, form: _FormatPara
     The document for a large run may be incomplete, in which case it states what was omitted.
     """
     facts, now = await gateway.read(lambda tx: RunProvenance(tx, find_run(tx, run))), gateway.clock.now()
+    await facts.read_files(SiteFileClient(gateway, facts.run.project))
     return await asyncio.to_thread(
         lambda: JSONResponse(build_ro_crate(facts, now) if form == "ro-crate" else build_prov_json(facts))
     )

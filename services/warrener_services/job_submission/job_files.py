@@ -173,19 +173,25 @@ class JobFiles:
         try:
             if request.glob is not None:
                 upstream = await self.open(dispatch).load(request.layers)
-                return RunFileResponse(items=await self._list_items(GlobListingSpec(**request.glob), upstream))
+                return RunFileResponse(
+                    items=await self._list_items(dispatch, GlobListingSpec(**request.glob), upstream)
+                )
             if request.action == "deleted":
                 return RunFileResponse(tasks=await self.open(dispatch).list_deleted(request.layers))
             return RunFileResponse(answers=await self.answer(dispatch, request.queries, env, lambda _: None))
         except TaskFailedError as error:
             return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
 
-    async def _list_items(self, glob: GlobListingSpec, upstream: FileView) -> list[Json]:
+    async def _list_items(self, dispatch: Dispatch, glob: GlobListingSpec, upstream: FileView) -> list[Json]:
         if is_url(glob.pattern):
             items = await list_url_glob_items(glob, self._url_inputs.get_transfer(glob.pattern))
         else:
             items = await list_remote_glob_items(glob, self.stores.site, wait_for_host=False) or await run_in_thread(
-                list_glob_items, glob, upstream, self.access
+                list_glob_items,
+                glob,
+                upstream,
+                self.access,
+                await self._install_code(dispatch, glob.code, lambda _: None),
             )
         return [*items.values()][: MAX_DRY_RUN_TASKS + 1]
 
@@ -196,7 +202,7 @@ class JobFiles:
     async def _resolve(self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter) -> _Resolved:
         upstream, code_dir = (
             await batch.files.load(query.layers),
-            await self._install_code(batch.dispatch, spec, report_wait),
+            await self._install_code(batch.dispatch, None if spec.function else spec.code, report_wait),
         )
 
         def resolve() -> tuple[JobInputs, Path | None, dict[str, str], str | None]:
@@ -237,11 +243,11 @@ class JobFiles:
             parts |= {f"the program {name}": digest for name in names if (digest := batch.hash_program(name, path))}
         return parts
 
-    async def _install_code(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> Path | None:
-        if spec.code is None or spec.function is not None:
+    async def _install_code(self, dispatch: Dispatch, code: str | None, report_wait: WaitReporter) -> Path | None:
+        if code is None:
             return None
-        directory = self.stores.site.get_code_dir(dispatch.project, spec.code)
-        await self.code_fetcher.install(spec.code, dispatch.code_address, report_wait, directory)
+        directory = self.stores.site.get_code_dir(dispatch.project, code)
+        await self.code_fetcher.install(code, dispatch.code_address, report_wait, directory)
         return directory.resolve()
 
     async def stage(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import hashlib
 import os
 from datetime import UTC, datetime
 from pathlib import Path
@@ -10,7 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from tests.support.cache_harness import CacheHarness
@@ -151,9 +152,12 @@ def test_defaults_apply_to_sub_workflows_and_skip_tasks_that_cannot_be_cached(ha
 def test_needs_without_a_file_invalidates_when_upstream_ran_again(harness: CacheHarness, shape: str) -> None:
     load = step("{{ item }}.done", inputs=["data/{{ item }}"], for_each=["A", "B"])
     tasks = {
-        "task": {"load": step("done", inputs=["data/B"]), "report": step("r", needs=["load"])},
-        "map": {"load": load, "report": step("r", needs=["load"])},
-        "each": {"load": load, "report": step("r{{ item }}", needs=[{"task": "load", "each": True}])},
+        "task": {"load": step("done", inputs=["data/B"]), "report": step("r", inputs=["genome"], needs=["load"])},
+        "map": {"load": load, "report": step("r", inputs=["genome"], needs=["load"])},
+        "each": {
+            "load": load,
+            "report": step("r{{ item }}", inputs=["genome"], needs=[{"task": "load", "each": True}]),
+        },
     }[shape]
     harness.run(tasks)
     assert {task.action for task in harness.dry_run(tasks).values()} == {"cached"}
@@ -191,8 +195,8 @@ def test_edit_in_the_run_directory_reaches_no_job(harness: CacheHarness, env: An
     with path.open("r+") as file:
         file.write("?")
     os.utime(path, ns=(stats.st_atime_ns, stats.st_mtime_ns))
-    harness.client.invalidate_cache(task="b")
-    assert "b" in harness.run(tasks)
+    tasks["b"]["env"] = {"CHANGED": "1"}
+    assert harness.run(tasks).keys() == {"a[recreate]", "b"}
     assert harness.get_output_path("b").read_text() == expected
 
 
@@ -232,6 +236,27 @@ def test_many_input_files_are_compared_by_directory(harness: CacheHarness) -> No
     assert harness.run(tasks) == {"a": "a file in many/ changed"}
 
 
+def test_job_that_waits_for_a_helper_is_explained_by_it(harness: CacheHarness) -> None:
+    run = harness.start({"a": ONE_JOB["a"] | {"target": "cluster"}})
+    why = harness.client.explain_run(run)
+    (task,) = why.tasks
+    assert (task.task, task.is_stuck, why.wait_reason.task) == ("a", True, "a")
+    assert task.explanation.startswith("It is waiting for a job worker to read its inputs for the result cache. That")
+    assert "cluster" in task.explanation
+    assert "1 unfinished task." in why.explanation
+
+
+def test_provenance_links_tasks_by_their_files(harness: CacheHarness) -> None:
+    harness.run(PIPELINE)
+    harness.run(PIPELINE)  # Cached tasks have files too.
+    crate = {item["@id"]: item for item in harness.client.get_provenance(harness.last_run)["@graph"]}
+    index, align = (crate[crate[f"#control/{name}"]["object"][0]["@id"]] for name in ("index", "align"))
+    assert [crate[file["@id"]]["name"] for file in align["object"]] == ["data/A", "index"]
+    assert align["object"][1:] == index["result"]
+    assert crate[index["object"][0]["@id"]]["identifier"] == f"sha256:{hashlib.sha256(b'1').hexdigest()}"
+    assert len(harness.client.get_provenance(harness.last_run, "prov-json")["wasGeneratedBy"]) == 7
+
+
 def test_helpers_are_invisible(harness: CacheHarness) -> None:
     run = harness.start(ONE_JOB)
     (helper,) = harness.list_in_flight()
@@ -240,7 +265,15 @@ def test_helpers_are_invisible(harness: CacheHarness) -> None:
     assert harness.client.get_graph(run).counts == harness.client.get_status(run).counts == {"waiting": 1}
     harness.finish()
     assert harness.client.get_graph(run).counts == harness.client.get_status(run).counts == {"succeeded": 1}
-    assert "[inputs]" not in str([harness.client.get_timeline(run), harness.client.get_provenance(run), harness.events])
+    harness.run(PIPELINE)
+    client, run = harness.client, harness.last_run
+    status = client.get_status(run)
+    assert (status.task_count, status.counts) == (9, {"succeeded": 9})
+    assert "[inputs]" not in str([client.get_timeline(run), client.get_provenance(run), harness.events, status])
+    row = harness.get_run(run)
+    for max_tasks in (0, 100):
+        counts = harness.transact(lambda tx, limit=max_tasks: tx.monitoring.count_progress([row], limit))[run]
+        assert (counts.succeeded, counts.total) == (7, 7)
 
 
 @pytest.mark.parametrize("how", ["force", "rerun"])
@@ -287,8 +320,7 @@ def test_dry_run_lists_globs_of_source_files_and_of_cached_outputs(harness: Cach
 
 
 def test_dry_run_predicts_that_deleted_temporary_outputs_are_created_again(harness: CacheHarness) -> None:
-    tasks = {"a": step(inputs=["genome"]) | {"outputs": [{"path": "tmp", "temporary": True}]}}
-    tasks["b"] = step("out", inputs=["tmp", "data/A"])
+    tasks = {"a": step("tmp", inputs=["genome"], temporary=True), "b": step("out", inputs=["tmp", "data/A"])}
     harness.run(tasks)
     assert {task.action for task in harness.dry_run(tasks).values()} == {"cached"}
     assert [entry.name for entry in harness.client.list_files(harness.last_run)] == ["out"]
@@ -338,7 +370,7 @@ _CHANGES = st.one_of(
 
 
 @pytest.mark.slow
-@settings(max_examples=case_count(15), deadline=None)
+@settings(max_examples=case_count(15), deadline=None, phases=[Phase.generate])
 @given(st.lists(st.lists(_CHANGES, max_size=2), min_size=2, max_size=2))
 def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: list[list[Any]]) -> None:
     with TemporaryDirectory() as directory:

@@ -55,7 +55,7 @@ def test_crate_includes_attempts_workers_environments_and_dataset_versions(
     failed, second = (crate[item["@id"]] for item in crate["#control/fit"]["object"])
     assert (failed["error"], second["actionStatus"]) == ("exit: 3: broken", "http://schema.org/CompletedActionStatus")
     assert crate[second["location"]["@id"]]["name"] == "north"
-    assert "numpy" in crate[second["object"]["@id"]]["description"]
+    assert "numpy" in crate[second["object"][0]["@id"]]["description"]
     assert {crate[item["@id"]]["name"] for item in crate["workflow.json"]["step"]} == {
         "fit",
         "warrener.pip-ef3289f581",

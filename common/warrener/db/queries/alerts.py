@@ -169,7 +169,9 @@ def _to_alert_row(row: Row[Any]) -> AlertRow:
 
 
 _MAX_TASKS = 20_000
-_RUN_COLUMNS = runs.c["id", "workflow", "owner", "site", "state", "accepted_at", "unfinished", "tasks", "project"]
+_RUN_COLUMNS = runs.c[
+    "id", "workflow", "owner", "site", "state", "accepted_at", "unfinished", "tasks", "hidden_tasks", "project"
+]
 
 
 class OverdueWorkQueries(BaseQueries):
@@ -249,7 +251,8 @@ class OverdueWorkQueries(BaseQueries):
             UnfinishedRun(
                 run=row.id, workflow=row.workflow, owner=row.owner, site=row.site or "", state=row.state,
                 accepted_at=row.accepted_at, last_activity_at=max([row.accepted_at, *activity.get(row.id, ())]),
-                unfinished=row.unfinished, tasks=row.tasks, project=row.project,
+                unfinished=row.unfinished, tasks=max(row.tasks - (row.hidden_tasks or 0), row.unfinished),
+                project=row.project,
             )
             for row in rows
         ]  # fmt: skip

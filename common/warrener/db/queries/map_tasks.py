@@ -16,6 +16,8 @@ IS_REPLACED = (
     exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first > tasks.c.n).correlate(tasks)
 )
 """The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
+IS_FILE_REQUEST = and_(tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) != 0, tasks.c.name.endswith("[]"))
+"""`TaskRow.is_file_request` in SQL."""
 IS_CACHE_HIT = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
 VISIBLE_STATE = literal_column(
     f"CASE WHEN tasks.wait_type = '{DeferredWaitType.CACHE}' THEN '{TaskState.WAITING}' ELSE tasks.state END",

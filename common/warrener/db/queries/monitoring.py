@@ -52,7 +52,7 @@ from warrener.db.queries.base import (
     select_fields,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
 from warrener.db.queries.tasks import HAS_FAILED, STARTED_AT
 from warrener.db.rows.monitoring import (
     NO_RUN_END,
@@ -249,7 +249,9 @@ class MonitoringQueries(BaseQueries):
         together, then their counts come from their counters and from indexes instead. Only maps are left out there.
         """
         counts = {root.id: RunProgressCounts() for root in roots}
-        level = {root.id: {root.id: root.tasks} for root in roots}  # By root, the runs at one depth with their sizes.
+        level = {
+            root.id: {root.id: root.task_count} for root in roots
+        }  # By root, the runs at one depth with their sizes.
         while level:
             small = {root: sizes for root, sizes in level.items() if sum(sizes.values()) <= max_tasks}
             small_ids = {run for sizes in small.values() for run in sizes}
@@ -283,10 +285,11 @@ class MonitoringQueries(BaseQueries):
         execute, in_runs = self._connection.execute, self._is_in(tasks.c.run, ids)
         by_state = select(tasks.c.run, tasks.c.state, func.count()).group_by(tasks.c.run, tasks.c.state)
         states = defaultdict[RunId, Counter[str]](Counter)
-        for run, state, number in execute(by_state.where(in_runs, IS_UNSUCCESSFUL)):
+        for run, state, number in execute(by_state.where(in_runs, IS_UNSUCCESSFUL, ~IS_FILE_REQUEST)):
             states[run][state] = number
         totals, shard_numbers = {}, set()
-        query = select(*runs.c["id", "shard", "tasks", "unfinished"]).where(self._is_in(runs.c.id, ids))
+        visible = runs.c.tasks - func.coalesce(runs.c.hidden_tasks, 0)
+        query = select(runs.c.id, runs.c.shard, visible, runs.c.unfinished).where(self._is_in(runs.c.id, ids))
         for run, shard, total, unfinished in execute(query):
             states[run][TaskState.SUCCEEDED] = total - unfinished - states[run].total()
             totals[run] = total
@@ -298,7 +301,7 @@ class MonitoringQueries(BaseQueries):
             states[run][state] -= 1
             totals[run] -= 1
         in_flight = select(tasks.c.run).where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shard_numbers)), _IS_RUNNING)
-        running = Counter(self._connection.scalars(in_flight))
+        running = Counter(self._connection.scalars(in_flight.where(~IS_FILE_REQUEST)))
         return {
             run: RunProgressCounts(
                 max(0, states[run][TaskState.SUCCEEDED]),
@@ -441,10 +444,11 @@ class MonitoringQueries(BaseQueries):
             attempts.c.ended_at >= since,
             attempts.c.worker.is_not(None),
             attempts.c.cause != FailureCause.CANCELLED,
+            ~exists().where(*is_same_task, IS_FILE_REQUEST),
             (attempts.c.cause != FailureCause.LOST) | attempts.c.started_at.is_not(None),
         )
         final = select(*tasks.c["run", "workflow", "name", "worker", "finished_at", "cause"], _shorten(tasks.c.message))
-        final = final.where(IS_FAILED, tasks.c.finished_at >= since, tasks.c.worker.is_not(None))
+        final = final.where(IS_FAILED, tasks.c.finished_at >= since, tasks.c.worker.is_not(None), ~IS_FILE_REQUEST)
         earlier = self._filter_visible(earlier, select(tasks.c.project).where(*is_same_task).scalar_subquery())
         final = self._filter_visible(final, tasks.c.project)
         found = [
@@ -465,6 +469,7 @@ class MonitoringQueries(BaseQueries):
             tasks.c.finished_at >= since,
             tasks.c.worker.is_not(None),
             ~IS_CACHE_HIT,
+            ~IS_FILE_REQUEST,
         )
         rows = succeeded.limit(2 * MAX_EXAMINED_TASKS).subquery()
         return self._fetch_dict(select(rows.c.worker, func.count()).group_by(rows.c.worker)), {*ids}
@@ -511,7 +516,7 @@ class MonitoringQueries(BaseQueries):
                 type_coerce(since, tasks.c.started_at.type),
                 tasks.c.finished_at,
             )
-            .where(~IS_REPLACED, *(() if workflow is None else (tasks.c.workflow == workflow,)))
+            .where(~IS_REPLACED, ~IS_FILE_REQUEST, *(() if workflow is None else (tasks.c.workflow == workflow,)))
             .order_by((end - type_coerce(since, BigInteger)).desc().nulls_last(), tasks.c.run, tasks.c.n)
             .limit(limit)
         )
@@ -555,6 +560,7 @@ class MonitoringQueries(BaseQueries):
             tasks.c.state.in_([TaskState.SUCCEEDED, *sorted(COUNTS_AS_FAILED)]),
             ~_IS_MAP,
             ~IS_REPLACED,
+            ~IS_FILE_REQUEST,
         )
         if since is not None:
             query = query.where(tasks.c.finished_at >= since)
@@ -622,7 +628,7 @@ def _build_select_first_failures(dialect: str) -> tuple[Select[Any], SqlRowListP
     # A map fails because of its items. The failed items of the other maps were tolerated.
     has_map_failed = parent.c.state.in_(sorted(COUNTS_AS_FAILED)) & parent.c.excused.is_not(True)
     of_map = select(has_map_failed).where(parent.c.run == tasks.c.run, parent.c.n == tasks.c.parent).correlate(tasks)
-    item = failed.where(of_map.scalar_subquery(), ~IS_REPLACED)
+    item = failed.where(of_map.scalar_subquery(), ~IS_REPLACED, ~IS_FILE_REQUEST)
     return select(bound.table.c.text, top_level.scalar_subquery(), item.scalar_subquery()), bound
 
 

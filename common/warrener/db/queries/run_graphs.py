@@ -185,8 +185,8 @@ class RunGraphQueries(BaseQueries):
     def list_attempt_times(self, run: RunId, numbers: range, accepted_at: datetime) -> AttemptColumns:
         """Return the times of some tasks' attempts.
 
-        Tasks that are waiting and attempts that only check the cache are left out. A task that has ended without an
-        attempt has an entry that takes no time, and one that is deferred without an attempt has only infinite times.
+        Tasks that are waiting are left out. A task that has ended without an attempt has an entry that takes no time,
+        and one that is deferred without an attempt has only infinite times.
         """
         bound = {**_bind_range(run, numbers), "origin": to_microseconds(accepted_at)}
         row = self._connection.execute(_build_attempt_times(self._dialect), bound).one()

@@ -60,7 +60,7 @@ from warrener.db.queries.base import (
     build_text_parameter,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
 from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
@@ -429,9 +429,9 @@ class TaskQueries(BaseQueries):
         return self._connection.scalar(query.order_by(tasks.c.n.desc()).limit(1))
 
     def list_unfinished(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return the first unfinished tasks of a run."""
+        """Return the first unfinished tasks of a run that users see."""
         is_unfinished = tasks.c.state.not_in(sorted(FINAL_TASK_STATES))
-        return self._select(_SELECT_BY_RUN.where(is_unfinished).limit(limit), {"run": run})
+        return self._select(_SELECT_BY_RUN.where(is_unfinished, ~IS_FILE_REQUEST).limit(limit), {"run": run})
 
     def list_failed(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return the failed tasks that count against a run, earliest first, followed by its failed map items."""

@@ -320,7 +320,6 @@ class ResultCacheStatsRow(NamedTuple):
     executed: int = 0
     failed: int = 0
     lost: int = 0
-    gone: int = 0
 
 
 class EventSubscriptionRow(NamedTuple):

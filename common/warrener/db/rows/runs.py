@@ -92,6 +92,8 @@ class RunRow:
     """
     has_files: bool | None = None
     """Whether any of its tasks has written files."""
+    hidden_tasks: int | None = None
+    """How many of `tasks` are helpers that users do not see."""
     origin_max: int | None = None
     """The maximum number of active runs of this run's backfill or trigger. A schedule uses its current `overlap`."""
     origin_workflow: str | None = None
@@ -140,6 +142,11 @@ class RunRow:
     @location.setter
     def location(self, location: SiteLocation | None) -> None:
         self.site, self.site_directory = location or (None, None)
+
+    @property
+    def task_count(self) -> int:
+        """The number of tasks that users see."""
+        return self.tasks - (self.hidden_tasks or 0)
 
     @property
     def recipients(self) -> list[str]:

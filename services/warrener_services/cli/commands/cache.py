@@ -45,10 +45,7 @@ def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None
     print_line(
         f"{totals.lookups:,} lookups = {totals.hits:,} hits + {totals.waited:,} waited + {totals.executed:,} executed"
     )
-    print_line(
-        f"Keys: {totals.keys:,}. Failed executions: {totals.failed:,}. Lost attempts: {totals.lost:,}. "
-        f"Results with missing files: {totals.gone:,}."
-    )
+    print_line(f"Keys: {totals.keys:,}. Failed executions: {totals.failed:,}. Lost attempts: {totals.lost:,}.")
 
 
 @cache.command("list")

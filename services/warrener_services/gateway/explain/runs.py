@@ -15,6 +15,7 @@ from warrener.api.tasks import ReferenceView, RunExplanationView, WaitReasonView
 from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
+from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.usage_and_progress import ProgressSnapshot
@@ -40,9 +41,10 @@ _STARTED_STATES = (TaskState.DISPATCHED, TaskState.RUNNING, TaskState.CANCELLING
 def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks: int) -> RunExplanationView:
     """Explain a run and its first `max_tasks` unfinished tasks."""
     tx = explainer.tx
+    sample = tx.tasks.list_active_sample(run, _SAMPLE_SIZE) if run.hidden_tasks and not run.is_finished else ()
     explanation = explain_run_state(
         run,
-        run.unfinished,
+        max(1, run.unfinished - sum(task.is_file_request for task in sample)),
         explainer.now,
         resume_pending=is_resume_pending(tx, run),
         others=_list_competing_runs(explainer, run),
@@ -94,9 +96,19 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
     if task.child_run is not None and (child := tx.runs.load([task.child_run]).get(task.child_run)) is not None:
         reason = find_wait_reason(explainer, child)
     else:
-        (view,) = explain_tasks(explainer, run, [task], is_brief=True)
+        (view,) = explain_tasks(explainer, run, [_load_visible(tx, task)], is_brief=True)
         reason = WaitReasonView.from_row(view, run=run.id)
     return reason and reason.model_copy(update={"is_run_idle": _is_idle(explainer, run, sample)})
+
+
+def _load_visible(tx: Transaction, task: TaskRow) -> TaskRow:
+    """Return the whole row of a task, or that of a task which waits for it if it is a hidden helper."""
+    if task.is_file_request or task.wait_type in (DeferredWaitType.CACHE, DeferredWaitType.FILES):
+        task = tx.tasks.load([task.ref]).get(task.ref, task)
+    if not task.is_file_request:
+        return task
+    waiters = tx.tasks.load([TaskRef(task.run, n) for n in task.wait_state.waiters[:_SAMPLE_SIZE]]).values()
+    return next((row for row in waiters if row.wait_state.awaited_helper == task.n), task)
 
 
 class _TaskSample(NamedTuple):
@@ -131,10 +143,7 @@ def _load_sample(explainer: PlacementExplainer, run: RunRow) -> _TaskSample:
     """Read some of a run's ready, in-flight and delayed tasks. Maps are left out, because they wait for their items."""
     found = explainer.tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
     tasks = [
-        task
-        for task in found
-        if not task.is_file_request or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
-        if not (task.state is TaskState.DEFERRED and task.for_each and task.wait_type is None)
+        task for task in found if not (task.state is TaskState.DEFERRED and task.for_each and task.wait_type is None)
     ]
     is_complete = sum(task.state is not TaskState.READY for task in found) < _SAMPLE_SIZE
     return _TaskSample(tasks, get_latest_progress(explainer.tx, tasks), is_complete)
@@ -158,7 +167,6 @@ def _is_idle(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) ->
         if len(level) < len(delegating) or len(run_ids) > _MAX_EXAMINED_RUNS:
             return False  # An external system is working, or there are too many runs to rule anything out.
     started = tx.tasks.list_possibly_started(run_ids, now - START_OVERDUE_AFTER, _MAX_EXAMINED_TASKS)
-    started = [task for task in started if not task.is_file_request]
     return not _TaskSample(started, get_latest_progress(tx, started)).has_executing_task(now)
 
 

@@ -17,7 +17,7 @@ from warrener.core.ids import TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind, is_environment_task
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
@@ -69,12 +69,7 @@ def is_start_overdue(task: TaskRow, now: datetime) -> bool:
 def add_task_wait_reasons(explainer: PlacementExplainer, run: RunRow, page: TaskPage) -> TaskPage:
     """Return a page of a run's tasks in which the first `MAX_EXPLAINED` waiting ones have their `wait_reason`."""
     refs = [TaskRef(run.id, view.n) for view in page.tasks if _is_waiting(view)][:MAX_EXPLAINED]
-    # A list omits columns that an explanation needs. Users do not see the attempts that only check the cache.
-    tasks = [
-        task
-        for task in explainer.tx.tasks.load(refs).values()
-        if not task.is_file_request or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
-    ]
+    tasks = [*explainer.tx.tasks.load(refs).values()]  # A list omits columns that an explanation needs.
     reasons = {reason.task: reason for reason in explain_tasks(explainer, run, tasks, is_brief=True)}
     views = [view.model_copy(update={"wait_reason": reasons.get(view.name)}) for view in page.tasks]
     return page.model_copy(update={"tasks": views})
@@ -106,6 +101,7 @@ def explain_tasks(
         upstream = tx.tasks.list_upstream(run.id, blocked, _MAX_UPSTREAM_TASKS)
     attempts = tx.tasks.list_attempts_by_task(run.id, [task.n for task in tasks if task.attempt])
     views, project_explainer = [], explainer
+    helpers = _explain_awaited_helpers(explainer, run, tasks, is_brief=is_brief)
     for task in tasks:
         explainer = project_explainer.for_project(run.project, task)
         explanation = _explain_target_outage(explainer, task) or explain_task_state(
@@ -133,7 +129,44 @@ def explain_tasks(
                 references=[*iter_references(task, upstream.get(task.n, ()), limits, context, run.project)],
             )
         )
+        if task.state is TaskState.DEFERRED and (helper := helpers.get(task.wait_state.awaited_helper)) is not None:
+            views[-1] = _add_helper_state(views[-1], task, *helper)
     return views
+
+
+def _explain_awaited_helpers(
+    explainer: PlacementExplainer, run: RunRow, tasks: Sequence[TaskRow], *, is_brief: bool
+) -> dict[int | None, tuple[TaskRow, TaskExplanationView]]:
+    """Explain the helpers for which some tasks are waiting, by task number. Helpers may wait for earlier ones."""
+    numbers = {task.wait_state.awaited_helper for task in tasks if task.state is TaskState.DEFERRED}
+    if not (refs := [TaskRef(run.id, n) for n in numbers if n is not None]):
+        return {}
+    rows = [row for row in explainer.tx.tasks.load(refs).values() if row.finished_at is None]
+    last = [replace(row, wait_state=row.wait_state.history) for row in rows]  # A chain ends after one step.
+    views = explain_tasks(explainer, run, last, is_brief=is_brief)
+    return {row.n: (row, view) for row, view in zip(rows, views, strict=True)}
+
+
+def _add_helper_state(
+    view: TaskExplanationView, task: TaskRow, helper: TaskRow, state: TaskExplanationView
+) -> TaskExplanationView:
+    """Return the explanation of a task that waits for a helper, with the reason why that has not finished."""
+    summary, text = view.summary, view.explanation
+    if task.wait_type is DeferredWaitType.CACHE:
+        summary, text = "Checking the cache", "It is waiting for a job worker to read its inputs for the result cache."
+    subject = "That request" if helper.is_file_request else helper.name
+    is_blocked = helper.state is TaskState.READY or state.is_stuck
+    return view.model_copy(
+        update={
+            "summary": state.summary if is_blocked else summary,
+            "explanation": f"{text} {subject} {state.explanation.removeprefix('It ')}"
+            if state.explanation.startswith("It ")
+            else f"{text} {subject}: {state.explanation}",
+            "is_stuck": state.is_stuck,
+            "resumes_at": state.resumes_at,
+            "references": state.references,
+        }
+    )
 
 
 def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
@@ -599,8 +632,8 @@ def _explain_running(
     progress_text = progress.message.rstrip(".") if progress else ""
     reason = progress_text if progress is not None and progress.is_waiting else ""
     if task.is_file_request:
-        checking = f"It has been checking the result cache on {held}"
-        return Explanation("Checking the cache", f"{checking}: {reason}." if reason else f"{checking}.")
+        running_on = f"It has been running on {held}"
+        return Explanation("Working on files", f"{running_on}: {reason}." if reason else f"{running_on}.")
     if task.state is TaskState.QUEUED:
         waiting = f"It has been waiting to start{job} since {format_since(task.dispatched_at, now)}"
         return Explanation("Queued at its target", f"{waiting}: {reason or f'{task.worker} is submitting it'}.")

@@ -201,7 +201,7 @@ def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
 
 def build_run_view(run: RunRow, *, resume_pending: bool = False, failure: RunFailureView | None = None) -> RunView:
     """Build the summary view of a run."""
-    return RunView.from_row(run, task_count=run.tasks, resume_pending=resume_pending, failure=failure)
+    return RunView.from_row(run, task_count=run.task_count, resume_pending=resume_pending, failure=failure)
 
 
 def is_date_text(value: object) -> bool:
@@ -219,7 +219,7 @@ def _summarize_run_params(run: RunRow) -> dict[str, str]:
 
 
 def _build_listed_run_view(run: RunRow, failure: RunFailureView | None = None) -> RunView:
-    return RunView.from_row(run, task_count=run.tasks, failure=failure, param_summary=_summarize_run_params(run))
+    return RunView.from_row(run, task_count=run.task_count, failure=failure, param_summary=_summarize_run_params(run))
 
 
 def load_run_views(tx: Transaction, ids: Collection[str]) -> dict[str, RunView]:

@@ -99,5 +99,7 @@ def add_helper(
     tick.tasks.insert(helper)
     tick.tasks.new_helpers.setdefault(run.id, []).append(helper)
     run.tasks += 1
+    if helper.is_file_request:
+        run.hidden_tasks = (run.hidden_tasks or 0) + 1
     run.unfinished += 1
     return helper
