@@ -50,7 +50,7 @@ async def test_job_runs_once_although_workers_are_killed_frozen_and_disconnected
 
     async with failover_group.make_client() as client:
         run = await submit_task(client, {"argv": ["sh", "-c", SCRIPT]})
-        (ran,) = await wait_until(lambda: list(failover_group.remote_dir.glob("runs/*/ran")), timeout_s=60)
+        (ran,) = await wait_until(lambda: list(failover_group.remote_dir.glob("work/*/files/ran")), timeout_s=60)
 
         killed = await failover_group.wait_for_active_worker()
         frozen = await taken_over(killed, lambda n: failover_group.kill(n, wipe_disk=True))

@@ -46,5 +46,5 @@ def test_environment_and_remote_file_survive_a_killed_worker_and_a_purge(sshd: S
             run.result(timeout=200)
             assert client.get_task(run.id, "count").output == 2_000_000
         assert (tmp_path / "ran").read_text() == "ran\n"
-        assert (fleet.state / "site/runs" / run.id / "a").is_symlink()
+        assert [path.stat().st_size for path in fleet.state.glob("site/store/*/??/*")].count(1_000_000) == 0
         assert any(tmp_path.glob("there/envs/*/bin/python"))

@@ -62,43 +62,24 @@ async def laptop(tmp_path: Path) -> AsyncIterator[Laptop]:
             sshd.stop()
 
 
-async def test_inputs_on_the_laptop_are_sent_and_cached_as_in_a_local_run(laptop: Laptop, tmp_path: Path) -> None:
-    ref, shell = tmp_path / "ref", "cat {{ inputs }} > {{ outputs }}"
-    tasks = {
-        "declared": {"inputs": [f"{ref}/it's x", "../ref/y", f"{ref}/*.in"], "outputs": ["p/1"], "shell": shell},
-        "named": {"outputs": ["p/2"], "shell": f"cat {laptop.project}/data/a.txt {ref}/y > p/2"},
-        "map": {
-            "for_each": f"{ref}/{{n}}.in",
-            "inputs": [f"{ref}/{{{{ n }}}}.in"],
-            "outputs": ["p/3{{ n }}"],
-            "shell": shell,
-        },
-        "all": {"inputs": ["p/*"], "outputs": ["result"], "shell": shell},
-    }
-    await laptop.run(tasks, laptop.target)
-    assert laptop.result == "xyzayz"
-    assert await laptop.run(tasks) == []
-    (ref / "y").write_text("Y")
-    assert await laptop.run(tasks, laptop.target) == ["all", "declared", "named"]
-    assert laptop.result == "xYzaYz"
-
-
-async def test_file_parameter_is_sent_and_other_results_are_errors(laptop: Laptop, tmp_path: Path) -> None:
+async def test_host_gets_the_files_of_the_project_and_has_its_own_absolute_paths(
+    laptop: Laptop, tmp_path: Path
+) -> None:
     ref = tmp_path / "ref"
     good = {
         "named": {"shell": "cat {{ params.f }} > first"},
         "declared": {
             "needs": ["named"],
-            "inputs": ["first", "{{ params.f }}", f"{ref}/only"],
-            "shell": "cat {{ inputs }} | grep aaH",
+            "inputs": ["first", "{{ params.f }}", "../ref/y", f"{ref}/only"],
+            "shell": "cat {{ inputs }} | grep aayH",
         },
     }
     for tasks, message in [
         (good, ""),
-        ({"t": {"inputs": [f"{ref}/both"], "shell": "cat {{ inputs }}"}}, "exists both on"),
-        ({"t": {"inputs": [f"{ref}/y"], "shell": "true"}}, "gets another path"),
-        ({"t": {"shell": "sed -i s/a/b/ {{ params.f }}"}}, "only a copy"),
-        ({"t": {"shell": f"index() {{ touch $1.bai; }}; index {ref}/y"}}, f"changed {ref}/y.bai"),
+        ({"t": {"inputs": [f"{ref}/y"], "shell": "cat {{ inputs }}"}}, "exists only on the worker's host"),
+        ({"t": {"shell": f"cat {ref}/y"}}, "exists only on the worker's host"),
+        ({"t": {"shell": f"cat {laptop.project}/data/a.txt"}}, "only by their relative paths"),
+        ({"t": {"shell": "true", "workdir": "project"}}, "cannot have `workdir: project`"),
     ]:
         workflow = {"workflow": "w", "params": {"f": {"type": "file", "default": "data/a.txt"}}, "tasks": tasks}
         (laptop.project / "w.yaml").write_text(json.dumps(workflow))

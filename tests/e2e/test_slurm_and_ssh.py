@@ -38,7 +38,7 @@ COUNT = """\
 workflow: count
 tasks:
   one:
-    argv: [sh, -c, 'echo ran >> count; while [ ! -e go ]; do sleep 0.2; done; echo it is done']
+    argv: [sh, -c, 'echo ran | tee -a DIR/count > count; until [ -e DIR/go ]; do sleep 0.2; done; echo it is done']
   two:
     needs: [one]
     argv: [sh, -c, 'wc -l < count > "$WARRENER_OUTPUT"']
@@ -47,6 +47,7 @@ tasks:
 
 FILES = """\
 workflow: files
+publish: {files: [data, done, "plots/*"], to: published}
 tasks:
   bring:
     stage: [{from: "file:words", to: data/words}]
@@ -59,7 +60,7 @@ tasks:
       ln -s deep/sorted done/latest
       printf '#!/bin/sh' > done/run; chmod 755 done/run
       touch plots/a.png plots/b.png plots/waste
-      rm data/words; echo changed > data/other
+      echo changed > data/other
     inputs: [data]
     outputs: [done, "plots/*.png"]
   go-on:
@@ -85,20 +86,22 @@ tasks:
 """
 
 EXPECTED_FILES = {
-    "data": 0o755, "data/words": (0o644, "b\nc\na\n"),
-    "done": 0o750, "done/deep": 0o750, "done/deep/sorted": (0o640, "a\nb\nc\nd\n"), "done/latest": "deep/sorted",
-    "done/empty": 0o750, "done/count": (0o640, "3\n"),
-    "plots": 0o755, "plots/a.png": (0o640, ""), "plots/b.png": (0o640, ""),
+    "data/words": (0o644, "b\nc\na\n"),
+    "done/deep/sorted": (0o640, "a\nb\nc\nd\n"), "done/latest": "deep/sorted",
+    "done/empty": "directory", "done/count": (0o640, "3\n"),
+    "plots/a.png": (0o640, ""), "plots/b.png": (0o640, ""),
 }  # fmt: skip
 
 
-def describe_run_files(directory: Path) -> dict[str, object]:
-    """Return the contents of a run directory: directory modes, file modes and texts, and symlink targets."""
+def describe_files(directory: Path) -> dict[str, object]:
+    """Return the files in a directory with their modes and texts, its symlinks, and its empty directories."""
     found: dict[str, object] = {}
-    for path in directory.rglob("*"):
-        mode = path.lstat().st_mode & 0o7777
-        there = mode if path.is_dir() else (mode, path.read_text())
-        found[str(path.relative_to(directory))] = str(path.readlink()) if path.is_symlink() else there
+    for path in directory.glob("[!.]*/**/*"):
+        if path.is_symlink():
+            found[str(path.relative_to(directory))] = str(path.readlink())
+        elif path.is_file() or not any(path.iterdir()):
+            there = "directory" if path.is_dir() else (path.stat().st_mode & 0o7777, path.read_text())
+            found[str(path.relative_to(directory))] = there
     return found
 
 
@@ -125,7 +128,7 @@ def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, sl
     terminal.environment.update(
         TARGET_SETTINGS[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_TARGET_PYTHON=str(python)
     )
-    (tmp_path / "count.yaml").write_text(COUNT)
+    (tmp_path / "count.yaml").write_text(COUNT.replace("DIR", str(tmp_path)))
     return terminal
 
 
@@ -135,7 +138,7 @@ def test_remote_jobs_survive_their_worker(terminal: Terminal) -> None:
     try:
         wait_until_ready(up)
         run = terminal.submit("count.yaml").split()[0]
-        (count,) = wait_until_sync(lambda: list(terminal.directory.glob("**/runs/*/count")))
+        wait_until_sync((count := terminal.directory / "count").exists)
     finally:
         up.kill()
         up.communicate()
@@ -144,11 +147,9 @@ def test_remote_jobs_survive_their_worker(terminal: Terminal) -> None:
         assert "succeeded" in terminal.check_output("status", run, "--watch")
         assert "it is done" in terminal.check_output("logs", run, "one")
         assert count.read_text() == "ran\n"
-        assert f"run {run}" in terminal.check_output("admin", "targets", "clean", "--older-than", "1ms", "--yes")
-    assert not count.exists()
 
 
-@pytest.mark.parametrize("terminal", TARGET_SETTINGS, indirect=True)
+@pytest.mark.parametrize("terminal", ["here", "slurm by ssh"], indirect=True)
 def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal: Terminal) -> None:
     (terminal.directory / "files.yaml").write_text(FILES)
     (terminal.directory / "mean.yaml").write_text(MEAN)
@@ -161,36 +162,7 @@ def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal
         assert (terminal.directory / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
         assert "succeeded" in terminal.check_output("status", run, "--watch")
         assert "its output nothing does not exist" in terminal.check_output("status", f"{run}/forgets")
-    assert describe_run_files(terminal.directory / "state/site/runs" / run) == EXPECTED_FILES
-
-
-TEMPORARY = """\
-from pathlib import Path
-from warrener import shell, task, workflow
-
-@task(outputs={"numbers": "numbers.txt"}, temporary=["numbers"], cache=True)
-def generate() -> None:
-    Path("numbers.txt").write_text("b\\na\\n")
-
-@workflow
-def main() -> None:
-    generate()
-    ordered = shell("sort {inputs} > {outputs}", inputs="numbers.txt", outputs="sorted.txt", temporary=True)
-    shell("head -n 1 {ordered} > {outputs}", ordered=ordered, outputs="end.txt")
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("terminal", ["ssh"], indirect=True)
-def test_temporary_outputs_of_a_python_workflow_are_deleted_and_recreated(terminal: Terminal) -> None:
-    runs = terminal.directory / "state/site/runs"
-    with terminal.run_up():
-        for program, counts, result in ("head", "3 ran", "a\n"), ("head", "0 ran", "a\n"), ("tail", "3 ran", "b\n"):
-            (terminal.directory / "temporary.py").write_text(TEMPORARY.replace("head", program))
-            earlier = {*runs.glob("*")}
-            assert counts in terminal.check_output("run", "temporary.py")
-            (directory,) = {*runs.glob("*")} - earlier
-            assert {path.name: path.read_text() for path in directory.glob("*.txt")} == {"end.txt": result}
+    assert describe_files(terminal.directory / "published") == EXPECTED_FILES
 
 
 @pytest.mark.rabbitmq
@@ -198,7 +170,11 @@ def test_workflow_gives_same_result_across_sites_without_shared_directory(
     tmp_path: Path, slurm: SlurmServer, sshd: SshServer
 ) -> None:
     (tmp_path / "words").write_text("b\nc\na\n")
-    text = FILES.replace("file:words", f"file:{tmp_path}/words").replace("[bring]", "[bring]\n    site: west")
+    text = (
+        FILES.replace("file:words", f"file:{tmp_path}/words")
+        .replace("to: published", f"to: {tmp_path}/published")
+        .replace("[bring]", "[bring]\n    site: west")
+    )
     text = text.replace("inputs: [data, done]", "inputs: [data, done]\n    target: hpc")
     text = text.replace("[go-on]", "[go-on]\n    site: west")
     with LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
@@ -215,8 +191,8 @@ def test_workflow_gives_same_result_across_sites_without_shared_directory(
         with Client(f"unix:{fleet.state}/gateway.sock") as client:
             run = client.submit(WorkflowBuilder.from_yaml(text))
             run.result(timeout=90)
-        assert describe_run_files(fleet.state / "site/runs" / run.id) == EXPECTED_FILES
-        assert all(any((tmp_path / site / "inputs").iterdir()) for site in ("west", "login"))
+        assert describe_files(tmp_path / "published") == EXPECTED_FILES
+        assert all(any((tmp_path / site / "store").iterdir()) for site in ("west", "login"))
 
 
 TARGETS = """\

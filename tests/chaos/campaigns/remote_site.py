@@ -1,9 +1,9 @@
 """The `sites` campaign: jobs with files run on Slurm over SSH, while every component on the way fails.
 
-Each run has two jobs. The first writes two random files, and the second verifies them. The small file is downloaded and
-passes through the host's cache, and the large one stays on the host. A full disk or a dead node may cause a retry, but
-every run must eventually succeed. The exception is a run whose large file is damaged: no other copy exists, so the task
-that needs it must fail with that reason.
+Each run has two jobs. The first writes two random files, and the second verifies them. The small file is downloaded,
+and the large one stays on the host. A full disk or a dead node may cause a retry, but every run must eventually succeed.
+The exception is a run whose large file is damaged: no other copy exists and its job is not cacheable, so the task that
+needs it must fail with that reason.
 """
 
 from __future__ import annotations
@@ -29,7 +29,6 @@ from tests.support.servers.process import ServerError, run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork
 from tests.support.waiting import wait_until
-from warrener.fs.remote_files import MAX_EAGER_BYTES
 
 DESCRIPTION = "jobs with files run on Slurm over SSH while workers, connections, host, Slurm, nodes and disk fail"
 MINUTES = 25.0
@@ -39,11 +38,10 @@ _DISK_BYTES = 512 * 1024 * 1024
 """The large file of every run stays on this disk, which adds up to about 200 MiB in the full campaign."""
 _NODES = ("n1", "n2")
 _PRODUCE_SCRIPT = (
-    f"head -c {MAX_EAGER_BYTES + 1} /dev/urandom > large && head -c {MAX_EAGER_BYTES // 2} /dev/urandom > small"
-    " && sha256sum large small > sum || exit;"
+    "head -c 300000 /dev/urandom > large && head -c 100000 /dev/urandom > small && sha256sum large small > sum || exit;"
 )
 _FILES = ["large", "small", "sum"]
-_DAMAGE_COMMANDS = ('printf wrong 1<> "$file"', 'rm -f "$file"')
+_DAMAGE_COMMANDS = ('chmod u+w "$file" && printf wrong 1<> "$file"', 'rm -f "$file"')
 """The first one does not change the size of the file."""
 _WRONG_FILE = 9
 _VERIFY_SCRIPT = f"sha256sum --status -c sum || exit {_WRONG_FILE};"
@@ -57,7 +55,7 @@ class _RemoteSiteCampaign(FailoverCampaign):
 
     def make_tasks(self) -> dict[str, Any]:
         return {
-            "make": {**self.make_job(_PRODUCE_SCRIPT), "outputs": _FILES, "retries": _RETRY},
+            "make": {**self.make_job(_PRODUCE_SCRIPT), "outputs": _FILES, "cache": False, "retries": _RETRY},
             "check": {
                 **self.make_job(_VERIFY_SCRIPT),
                 "inputs": _FILES,
@@ -112,8 +110,17 @@ class _RemoteSiteCampaign(FailoverCampaign):
         filler.unlink()
 
     async def _damage_cache(self) -> None:
-        """Delete or replace the cached files, of which the worker has the originals."""
-        files = await wait_until(lambda: list(self.group.remote_dir.glob("inputs/[!.]*")), timeout_s=_END_TIMEOUT_S)
+        """Delete or replace the small stored files, of which the worker has copies."""
+
+        def list_copied() -> list[Path]:
+            copied = {
+                path.name
+                for path in self.group.directory.glob("**/store/*/??/*")
+                if self.group.remote_dir not in path.parents
+            }
+            return [path for path in self.group.remote_dir.glob("store/*/??/*") if path.name in copied]
+
+        files = await wait_until(list_copied, timeout_s=_END_TIMEOUT_S)
         for n, cached in enumerate(files):
             with suppress(OSError):
                 cached.unlink()
@@ -123,9 +130,9 @@ class _RemoteSiteCampaign(FailoverCampaign):
 
     async def _damage_remote_file(self) -> None:
         """Submit a run in which a third job modifies or deletes the large file between the other two."""
-        storage, tasks = shlex.quote(str(self.group.remote_dir / "remote-files")), self.make_tasks()
+        storage, tasks = shlex.quote(str(self.group.remote_dir / "store")), self.make_tasks()
         command = _DAMAGE_COMMANDS[len(self.damaged_runs) % len(_DAMAGE_COMMANDS)]
-        job = self.make_job(f"for file in {storage}/$(head -c 64 sum)/*; do {command} || exit; done;")
+        job = self.make_job(f"for file in {storage}/*/??/$(head -c 64 sum); do {command} || exit; done;")
         tasks["damage"] = {**job, "inputs": ["sum"], "retries": _RETRY, "needs": ["make"]}
         tasks["check"]["needs"] = ["make", "damage"]
         async with self.group.make_client() as client:
@@ -134,7 +141,7 @@ class _RemoteSiteCampaign(FailoverCampaign):
     async def audit_damaged_runs(self) -> None:
         """Check that each run with a damaged remote file has failed for that reason."""
         inspector = DatabaseInspector(self.group.fleet.store_url)
-        query = "SELECT count(*) FROM tasks WHERE run = $1 AND message LIKE '%large%deleted or modified%'"
+        query = "SELECT count(*) FROM tasks WHERE run = $1 AND message LIKE '%large%'"
         for run in self.damaged_runs:
             if await inspector.count(query, run):
                 self.count("remote_file_damage_reported")

@@ -12,12 +12,13 @@ import pytest
 from tests.support.servers.sshd import SshServer
 from tests.support.slurm import get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
-from warrener.fs.job_files import JobFile
+from warrener.files.workspace import WorkspacePlan
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_plugins.testing.targets import (
     ENV,
+    REF,
     FailoverStoreTestSuite,
     WorkerFactory,
     shell,
@@ -50,18 +51,17 @@ class TestFailover(FailoverStoreTestSuite):
 
 
 @pytest.mark.usefixtures("sshd")
-async def test_replaced_worker_cannot_upload_files(tmp_path: Path) -> None:
+async def test_replaced_worker_cannot_change_the_directory_of_a_job(tmp_path: Path) -> None:
     earlier, later = make_ssh_worker(tmp_path / "site")[0], make_ssh_worker(tmp_path / "site")[0]
-    (tmp_path / "data").write_text("data")
     assert await earlier.acquire(1)
     assert await later.acquire(2)
-    with (tmp_path / "data").open() as file, pytest.raises(TimeoutError):
-        # The upload hangs instead of failing the job, because this worker is about to exit.
-        async with asyncio.timeout(1):
-            await earlier.upload(
-                tmp_path / "run/files", JobFile("data", "file", 0o600, 4, "0" * 64), file.fileno(), print
-            )
-    assert not [*tmp_path.glob("run"), *tmp_path.glob("site/inputs")]
+    await later.call_for_files("fill", ref=REF, project="p", plan=WorkspacePlan())
+    await earlier.call_for_files("remove", ref=REF)
+    with pytest.raises(
+        TimeoutError
+    ):  # The call hangs instead of failing the job, because this worker is about to exit.
+        await asyncio.wait_for(earlier.call_for_files("fill", ref=REF._replace(n=7), project="p", plan=[]), 1)
+    assert [path.name for path in tmp_path.glob("site/work/[!.]*")] == [REF.file_name]
     await close_hosts()
 
 
