@@ -96,13 +96,13 @@ async def test_lost_content_is_missing_but_an_absent_worker_is_awaited(cluster: 
     script = f"cp {cluster.data}/sample x"
     for damage in (lambda path: path.write_bytes(bytes(len(DATA))), Path.unlink):
         for executor in (cluster.remote, cluster.local):
-            await cluster.run(script, outputs=["x"], n=100)
+            await cluster.run(script, outputs=["x"])
             cluster.list_stored_files()[0].chmod(0o600)
             damage(cluster.list_stored_files()[0])
             with pytest.raises(MissingContentError) as raised:
                 await cluster.run("true", executor, inputs=["x"])
-            assert raised.value.tasks == [100]
-    await cluster.run(script, outputs=["x"], n=100)
+            assert raised.value.tasks == [cluster.layers.pop().task]
+    await cluster.run(script, outputs=["x"])
     await cluster.worker.aclose()
     task = cluster.make_task("wc -c < x", inputs=["x"])
     execution = asyncio.create_task(cluster.execute(task, cluster.local))

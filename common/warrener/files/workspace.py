@@ -389,12 +389,16 @@ class _OutputScan:
         )
 
     def _scan_project(self) -> None:
+        for pattern in self._plan.outputs:
+            for name in (".", *reversed([*iter_parents(pattern)])):
+                _refresh(self._job_dir / name)
         for name, path, stats in iter_project_files(self._job_dir, self._plan.outputs):
-            self._add(name, path, stats)
+            self._add(name, path, _refresh(path) or stats)
         self._entries = [entry._replace(is_in_project=True) for entry in self._entries]
 
     def _scan_private_dir(self) -> None:
         found = dict(_walk(self._job_dir, "", is_lenient=bool(self._plan.outputs), outputs=self._outputs))
+        found |= {name: _refresh(self._job_dir / name) or found[name] for name in found.keys() & self._inputs.keys()}
         for name, stats in found.items():
             if name in self._outputs:
                 self._add(name, self._job_dir / name, stats)
@@ -549,6 +553,21 @@ def _walk(
             continue
         pending += (name for name, stats in found if stat.S_ISDIR(stats.st_mode))
         yield from found
+
+
+def _refresh(path: Path) -> os.stat_result | None:
+    """Return the current status of a file or directory, or None if it cannot be opened.
+
+    A job may have run on another node. NFS caches the status of what this host has seen before, including the absence
+    of a directory's entries, for up to a minute. Only opening it makes the client ask the server again.
+    """
+    with suppress(OSError):
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
+        try:
+            return os.fstat(descriptor)
+        finally:
+            os.close(descriptor)
+    return None
 
 
 def _build_modified_error(entry: Entry, *, may_copy: bool) -> TaskFailedError:

@@ -150,8 +150,6 @@ class Job:
     """Inline files, keyed by their path in the working directory. They are written before the command runs."""
     subdirectories: Sequence[str] = ()
     """Directories to create below the working directory before the command runs."""
-    outputs: Sequence[str] = ()
-    """The paths and patterns of the declared outputs, which an `EphemeralFileTarget` saves when the job ends."""
     input_list: str = ""
     """A file with NUL-terminated paths below `directory`. If it or one of those is gone, the job ends as `purged`."""
     env: Mapping[str, str] = field(default_factory=dict)

@@ -103,9 +103,6 @@ class TargetProvider(ABC, AsyncCloseable):
     Each `Job` then has a `container` without an engine, and tasks cannot request any other kind of environment.
     """
 
-    storage_url: str = ""
-    """Where a `RemoteFileTarget` keeps files, if that is not in `site`. Messages about those files name it."""
-
     connection_error: str = ""
     """Why a remote target cannot be reached, and the remedy. `why`, `workers` and an alert show it while it is set."""
 

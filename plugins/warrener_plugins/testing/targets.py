@@ -681,7 +681,7 @@ class JobHostTestSuite(_JobFixtures):
             (source := tmp_path / "source").write_bytes(_DATA)
             await host.get_store(_PROJECT).put({_INPUT.key: source}, lambda _: None)
             assert await host.fill(REF, _PROJECT, plan) == set()
-            placed = job(*shell(script), outputs=plan.outputs, input_list=str(host.site.get_input_list(REF)))
+            placed = job(*shell(script), input_list=str(host.site.get_input_list(REF)))
             started = await start_job(target, replace(placed, directory=get_job_dir(host.site, REF, ())))
             assert isinstance(await wait_for_end(target, started), JobFinished)
             return started

@@ -142,7 +142,6 @@ def build_job(
         directory=directory,
         files=spec.files,
         subdirectories=_get_output_dirs(spec.outputs),
-        outputs=spec.outputs,
         env={**base, **env, **task_env},
         container=container,
         secrets={

@@ -16,10 +16,11 @@ import re
 import shutil
 import time
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -52,12 +53,13 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
-from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
+from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader, list_job_words
 from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
+T = TypeVar("T")
 _MAX_FILL_ROUNDS = 4
 """How often a directory is filled, in case contents vanish or sources change before the job has its copies."""
 _MAX_DISK_FULL_BACKOFF_S = 60.0
@@ -220,7 +222,13 @@ class JobFiles:
                 "only by their relative paths; use such a path, or give the task `target: local`",
             )
         if inputs.absolute.declared or inputs.absolute.named:
-            found = await self.host.inspect(batch.dispatch.project, inputs.absolute)
+            try:
+                found = await self.host.inspect(batch.dispatch.project, inputs.absolute)
+            except TaskFailedError as error:
+                absent = [name for name in inputs.absolute.declared if f" {name} does not exist" in str(error)]
+                if hint := await run_in_thread(self._explain_absence, absent):
+                    raise TaskFailedError(error.cause, f"the job's input {hint}") from None
+                raise
             inputs = inputs._replace(entries=[*inputs.entries, *found])
         parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in inputs.entries}
         parts |= await self._url_inputs.list_versions(spec, report_wait)
@@ -228,6 +236,17 @@ class JobFiles:
             n=query.n, digest=_hash(sorted(parts.items())), parts=_group(parts), project_outputs=outputs
         )
         return _Resolved(inputs, digests, project_dir)
+
+    def _explain_absence(self, paths: Sequence[str]) -> str:
+        """Return a hint if one of the absolute paths that a remote host lacks exists on this one. This blocks."""
+        for path in () if self.host.is_local else paths:
+            with suppress(TaskFailedError, OSError, ValueError):
+                if self.access.resolve(path).exists():
+                    return (
+                        f"{path} exists only on the worker's host, and not on {self.host.name}; to send it there, list "
+                        "it in inputs with a path relative to the workflow's directory"
+                    )
+        return ""
 
     def _list_other_parts(self, batch: _Batch, spec: JobSpec, inputs: JobInputs) -> dict[str, str]:
         """Return the inherited variables that a job's commands expand, and the software that no task has built."""
@@ -261,19 +280,17 @@ class JobFiles:
         """
         dispatch = assignment.dispatch
         query = InputQuery.model_construct(n=dispatch.n, job={}, layers=dispatch.layers, is_fast=dispatch.is_fast)
-        backoff, rounds = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S), 0
+
+        async def fill() -> list[ContainerMount]:
+            batch = self._start_batch(dispatch, env, report_wait)
+            resolved = await self._resolve(batch, spec, query, report_wait)
+            return await self._fill(assignment, spec, resolved, batch.files, support, report_wait)
+
         with translate_os_errors("cannot stage the job's inputs"):
-            while True:
-                batch = self._start_batch(dispatch, env, report_wait)
-                try:
-                    resolved = await self._resolve(batch, spec, query, report_wait)
-                    return await self._fill(assignment, spec, resolved, batch.files, support, report_wait)
-                except DigestMismatchError:
-                    if (rounds := rounds + 1) == _MAX_FILL_ROUNDS:
-                        raise
-                except DiskFullError as error:
-                    report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
-                    await backoff.wait()
+            for _ in range(_MAX_FILL_ROUNDS - 1):
+                with suppress(DigestMismatchError):
+                    return await _wait_for_disk_space(report_wait, fill)
+            return await _wait_for_disk_space(report_wait, fill)
 
     async def _fill(  # noqa: PLR0917 - the job and its files
         self, assignment: AssignedAttempt, spec: JobSpec, resolved: _Resolved, files: RunFiles,
@@ -361,18 +378,18 @@ class JobFiles:
         `written` has the paths to which the job itself is known to have written in place.
         """
         dispatch = assignment.dispatch
-        files = self.open(dispatch, report_wait)
+        files, retry = self.open(dispatch, report_wait), partial(_wait_for_disk_space, report_wait)
         with translate_os_errors("cannot store the job's outputs"):
-            collected = await self.host.collect(dispatch.ref, dispatch.project)
+            collected = await retry(self.host.collect, dispatch.ref, dispatch.project)
             if changed := [path for path in collected.changed if path in PathPatterns(spec.inputs)]:
                 message = (
                     f"the input {format_names(changed)} changed while the job ran; check it and run the task again"
                 )
                 raise TaskFailedError(FailureCause.REJECTED, message)
             entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
-            entries = await files.share(entries, self.host.get_store(dispatch.project))
+            entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
             outputs = await files.add_iteration(Manifest(entries), dispatch)
-            digest = await files.save(outputs) if outputs else ""
+            digest = await retry(files.save, outputs) if outputs else ""
         try:  # The context has been on the job's host, which is not trusted.
             inputs, input_digest, warnings = _CONTEXT.validate_json(collected.context)
             output_digest = outputs.content_digest if outputs else ""
@@ -410,6 +427,10 @@ class JobFiles:
             upstream = await self.open(dispatch).load(dispatch.layers)
 
         def explain() -> str:
+            lines = [line for line in error_text.splitlines() if "No such file" in line]
+            named = [word.text for word in list_job_words(spec) if word.text.startswith("/")]
+            if hint := self._explain_absence([path for path in named if any(f"{path}:" in line for line in lines)]):
+                return hint
             code_dir = self.stores.site.get_code_dir(dispatch.project, spec.code).resolve() if spec.code else None
             resolver = InputResolver(spec, upstream, SourceReader(self.access, None), code_dir)
             return "" if self.get_project_dir(spec) else resolver.explain_failure(error_text)
@@ -422,6 +443,17 @@ class JobFiles:
 def _is_task_error(error: Exception) -> bool:
     """Return whether an error is the fault of a job, and not of a store or a server."""
     return not isinstance(error, TaskFailedError) or error.cause in (FailureCause.ERROR, FailureCause.REJECTED)
+
+
+async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..., Awaitable[T]], *args: object) -> T:
+    """Repeat an operation while the disk of a remote store is full."""
+    backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
+    while True:
+        try:
+            return await operation(*args)
+        except DiskFullError as error:
+            report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
+            await backoff.wait()
 
 
 def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], produced: Sequence[str]) -> list[str]:

@@ -1,7 +1,7 @@
 """The `sites` campaign: jobs with files run on Slurm over SSH, while every component on the way fails.
 
 Each run has two jobs. The first writes two random files, and the second verifies them. The small file is downloaded,
-and the large one stays on the host. A full disk or a dead node may cause a retry, but every run must eventually succeed.
+and the large one stays on the host. A full disk or a dead node may cause a retry, but every run must succeed.
 The exception is a run whose large file is damaged: no other copy exists and its job is not cacheable, so the task that
 needs it must fail with that reason.
 """
@@ -113,11 +113,7 @@ class _RemoteSiteCampaign(FailoverCampaign):
         """Delete or replace the small stored files, of which the worker has copies."""
 
         def list_copied() -> list[Path]:
-            copied = {
-                path.name
-                for path in self.group.directory.glob("**/store/*/??/*")
-                if self.group.remote_dir not in path.parents
-            }
+            copied = {path.name for path in self.group.fleet.state.glob("site/store/*/??/*")}
             return [path for path in self.group.remote_dir.glob("store/*/??/*") if path.name in copied]
 
         files = await wait_until(list_copied, timeout_s=_END_TIMEOUT_S)

@@ -103,12 +103,7 @@ def clean_site(
     provider = create_provider(settings) if place == "target" else None
     remote = provider if provider is not None and provider.is_remote else None
     where = settings.target if remote else str(settings.site_dir)
-    with _open_cleaner(settings, remote, dry_run=dry_run) as cleaner:
-        if cleaner is None:
-            verb = "Would delete" if dry_run else "Deleted"
-            text = f"{verb} any files in {settings.storage} whose runs `warrener admin clean` has removed."
-            _print_json_result([], CleanupResult()) if as_json else typer.echo(text)
-            return
+    with _open_cleaner(settings, remote) as cleaner:
         try:
             free_bytes = cleaner.get_free_bytes()
             found = cleaner.scan(retention)
@@ -139,11 +134,8 @@ def clean_site(
 
 
 @contextmanager
-def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run: bool) -> Iterator[Cleaner | None]:
-    """Yield the object that deletes old run directories: on the `remote` target, or on this host.
-
-    It is `None` for a target that has no directories, but only the files of remote links.
-    """
+def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator[Cleaner]:
+    """Yield the object that deletes old run directories: on the `remote` target, or on this host."""
     import asyncio
 
     from warrener.fs.site_layout import SiteLayout
@@ -163,27 +155,11 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run:
             try:
                 stack.push_async_callback(remote.close)
                 cleaner = wait(stack.enter_async_context(remote.open_cleaner(get_statuses, wait)))
-                if cleaner is None and not remote.storage_url:
+                if cleaner is None:
                     raise InvalidRequestError(f"{settings.target} keeps no files, so there is nothing to clean")
-                if not dry_run:
-                    wait(_release_unused_files(remote))
                 yield cleaner
             finally:
                 wait(stack.aclose())
-
-
-async def _release_unused_files(provider: TargetProvider) -> None:
-    """Delete the remote files of runs whose directories are gone, as the target's worker does whenever it runs."""
-    from warrener.targets.base import RemoteFileTarget
-    from warrener_services.job_submission.remote_files import RemoteFileManager, get_store
-
-    if isinstance(target := await provider.create_target(), RemoteFileTarget):
-        try:
-            await RemoteFileManager(target, get_store(provider), ()).release_unused()
-            if provider.storage_url:  # This also deletes the files that never had a link.
-                await target.release_files([])
-        except OSError as error:
-            raise InvalidRequestError(f"{provider.settings.target} cannot be cleaned: {error}") from error
 
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> SiteCleanupPolicy:
