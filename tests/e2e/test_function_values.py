@@ -132,7 +132,7 @@ def test_cached_function_gets_its_stored_value_even_if_that_was_deleted(client: 
     assert [run(), run()] == ["no earlier result", None]
     (stored,) = (path for path in list_stored_contents() if path.stat().st_size == 70_000)
     stored.unlink()
-    assert run() is None
+    assert run() == "measure needs its output, which is no longer stored"
     assert stored.exists()
 
 

@@ -178,6 +178,10 @@ async def test_large_values_and_written_files_reach_the_next_task(worker: JobExe
     assert not (project / "report.txt").exists()
 
 
+async def test_file_that_is_passed_on_in_the_project_is_stored_again(worker, project: Path) -> None:
+    await check_values_and_files(worker, directory=str(project))
+
+
 async def test_values_and_files_reach_the_next_task_on_a_remote_target(remote_worker, project: Path) -> None:
     await check_values_and_files(remote_worker, directory=str(project))
 

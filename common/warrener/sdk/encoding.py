@@ -5,7 +5,7 @@ A dictionary that has the key `$type` is written as a tagged list of pairs, so d
 
 These tags do not name a Python type:
 
-    stored    a reference to `.values/<digest>/` in the run directory; see `warrener.sdk.storage`
+    stored    a reference to `.values/<digest>/` among a task's outputs; see `warrener.sdk.storage`
     file      a file or directory that a task wrote, with a reference to its content
     part      an entry of a value that only a job can look into, such as a stored one
     data      plain JSON from an untrusted source, such as a parameter; nothing inside it is interpreted
@@ -27,7 +27,7 @@ from typing import Any
 
 TAG, VALUE = "$type", "value"
 VALUES_DIR = ".values"
-"""The subdirectory of a run directory, or of a code package, that holds the stored values."""
+"""The directory of a task's outputs, or of a code package, that holds the stored values."""
 CONTENT_FILE = "value"
 """The name of the file in a stored value's directory, unless the value is a file that has its own name."""
 DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")

@@ -34,7 +34,7 @@ from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import TAG, VALUE, VALUES_DIR, SerializationError, get_tag
 from warrener.sdk.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
-from warrener.sdk.storage import ValueStore, list_tree
+from warrener.sdk.storage import ValueStore, hash_tree, list_tree
 
 CALL_ENV_PREFIX = "WARRENER_CALL_"
 ORIGINS_FILE = ".origins.json"
@@ -94,7 +94,7 @@ class _Call:
     def __init__(self, request: dict[str, Any]) -> None:
         self._request, self._code = request, request["code"]
         self._arguments = os.path.realpath(os.path.join(request["support"], VALUES_DIR))
-        self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)], sync=False)
+        self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)])
         self._is_private = request["is_private"]
         self._started_s, self._directory = time.time() - _CLOCK_SLACK_S, os.getcwd()
         self._location = request["function"]
@@ -197,7 +197,14 @@ class _Call:
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
         is_private = self._is_private and _is_inside(full, self._directory)
         if not (is_private or self._is_new(full)):
-            return None
+            if (reference := self._store.originals.get(full)) is None or hash_tree(full) != reference[VALUE]:
+                return None
+            # An upstream task has returned it. A cache hit of this task must not depend on the original either.
+            return {
+                TAG: "file",
+                VALUE: self._store.add_path(self._store.locate(reference), link=True),
+                "path": str(path),
+            }
         if is_private:
             self._returned.append(os.path.relpath(full, self._directory))
         # An absolute path in the private directory would differ in every attempt, and so would cache keys.

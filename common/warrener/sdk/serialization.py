@@ -437,6 +437,7 @@ class Decoder:
         original = node.get("path")
         is_present = isinstance(original, str) and (os.path.isfile(original) or os.path.isdir(original))
         if is_present and hash_tree(os.path.abspath(node["path"])) == get_digest(node[VALUE]):
+            self._store.originals[os.path.abspath(node["path"])] = node[VALUE]
             return Path(node["path"])
         return Path(self._store.locate(node[VALUE]))
 

@@ -1,8 +1,8 @@
 """The files in which large values are stored.
 
 A stored value is a directory `.values/<digest>/` with a single entry. The digest covers the content, and the directory
-appears by one rename and never changes afterwards. Attempts therefore need no coordination: a retry, a rerun or a lost
-attempt can only add directories, and a reference always means the same content.
+appears by one rename and never changes afterwards, so a reference always means the same content. The worker stores
+these directories like any other output of the task.
 
 A reference is `{"$type": "stored", "value": <digest>, "format": …}`. The formats are `lines` (a list with one encoded
 item on each line), `json` (one encoded value), `text`, `bytes`, `npy`, `arrow`, and `file` for a file or directory
@@ -63,13 +63,13 @@ class ValueStore:
     Args:
         directory: The `.values` directory, which is created when it is needed.
         fallbacks: Other such directories that are only read, such as the one in the code package.
-        sync: Whether each value is flushed to disk. Otherwise the caller must flush the file system.
+
+    Attributes:
+        originals: The references of the files that were decoded to their original paths, by absolute path.
     """
 
-    def __init__(
-        self, directory: str | os.PathLike[str], fallbacks: Sequence[str | os.PathLike[str]] = (), *, sync: bool = True
-    ) -> None:
-        self._sync = _sync if sync else lambda _: None
+    def __init__(self, directory: str | os.PathLike[str], fallbacks: Sequence[str | os.PathLike[str]] = ()) -> None:
+        self.originals: dict[str, dict[str, Any]] = {}
         self.directory = os.path.realpath(directory)
         self._search_path = [self.directory, *map(os.path.realpath, fallbacks)]
 
@@ -120,24 +120,19 @@ class ValueStore:
                 shutil.rmtree(staging, ignore_errors=True)
 
     def commit(self, staging: str, digest: str) -> str:
-        """Make the content of a staging directory durable, publish it under a digest, and return the digest."""
+        """Make the files of a staging directory read-only, publish it under a digest, and return the digest."""
         target = os.path.join(self.directory, digest)
         if self.contains(digest):
             return digest
         for parent, _, names in os.walk(staging):
             for path in (os.path.join(parent, name) for name in names):
-                if os.path.islink(path):  # It stands for a file that is kept on a remote target.
-                    continue
                 if (status := os.stat(path)).st_nlink == 1:
                     os.chmod(path, status.st_mode & 0o555)
-                self._sync(path)
-            self._sync(parent)
         try:
             os.rename(staging, target)
         except OSError:
             if not os.path.isdir(target):  # Otherwise another task has just stored the same value.
                 raise
-        self._sync(self.directory)
         return digest
 
 
@@ -221,11 +216,3 @@ def _sha256(data: bytes | memoryview = b"") -> _Hash:
     import hashlib  # It loads OpenSSL, which a job with only small values does not need.
 
     return hashlib.sha256(data)
-
-
-def _sync(path: str) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -268,9 +268,7 @@ class StubbingJobExecutor(JobExecutor):
         dispatch, name = assignment.dispatch, assignment.dispatch.task_name
         await self._check_out(dispatch, await self._functions.list_support(dispatch, spec, lambda _: None))
         readable = (self._get_inputs_dir(dispatch), self._functions.get_code_dirs(dispatch, spec)["code"])
-        store = ValueStore(
-            self._functions.get_values_dir(dispatch), [path / VALUES_DIR for path in readable], sync=False
-        )
+        store = ValueStore(self._functions.get_values_dir(dispatch), [path / VALUES_DIR for path in readable])
         function = self._stubs.functions.get(get_map_name(name))
         arguments = await run_in_thread(
             lambda: {

@@ -114,7 +114,7 @@ def describe(value: Any) -> Any:
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> ValueStore:
-    return ValueStore(tmp_path_factory.mktemp("values"), sync=False)
+    return ValueStore(tmp_path_factory.mktemp("values"))
 
 
 def pass_on(value: Any, store: ValueStore, limit: int = INLINE_BYTES) -> Any:
@@ -145,7 +145,7 @@ def test_constants_survive_a_definition_and_contain_no_templates(tmp_path_factor
 @given(value=VALUES)
 @settings(max_examples=case_count(40))
 def test_references_list_exactly_the_files_that_were_written(tmp_path_factory, value: Any) -> None:
-    own = ValueStore(directory := tmp_path_factory.mktemp("own"), sync=False)
+    own = ValueStore(directory := tmp_path_factory.mktemp("own"))
     node = Encoder(own).encode([value, value], 200)
     found = iter_all_references(node, lambda reference: Path(own.locate(reference)).open("rb"))  # noqa: SIM115
     assert {get_digest(reference) for reference in found} == {path.name for path in directory.iterdir()}

@@ -11,8 +11,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 from warrener.core.json_utils import Json
-from warrener.core.system import sync_filesystem
-from warrener.fs.safe_io import open_directory
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest
 from warrener.sdk.serialization import INLINE_ITEM_BYTES, is_too_deep
 from warrener.sdk.storage import ValueStore, build_reference, find_nested_references
@@ -49,18 +47,15 @@ def build_read_request(reference: StoredList, max_items: int) -> ReadItemFileSpe
 def read_stored_page(file: BinaryIO, request: ReadItemFileSpec, run_dir: Path) -> ItemFilePage:
     """Read one page of a stored list. Raises `ValueError` if the file is damaged, and `OSError`."""
     assert request.inline_bytes is not None
-    store, items = ValueStore(run_dir / VALUES_DIR, sync=False), list[Json]()
-    start, available_bytes, has_written = file.seek(request.cursor.start_bytes), PAGE_BYTES, False
+    store, items = ValueStore(run_dir / VALUES_DIR), list[Json]()
+    start, available_bytes = file.seek(request.cursor.start_bytes), PAGE_BYTES
     while available_bytes > request.inline_bytes + _REFERENCE_BYTES and (line := file.readline()):
         start += len(line)
         if len(line) <= request.inline_bytes and not is_too_deep(item := json.loads(line)):
             items.append(item)
             available_bytes -= len(line)
         else:
-            digest, has_written = store.write(lambda output: output.write(line)), True
+            digest = store.write(lambda output: output.write(line))
             items.append(build_reference(digest, "json", nested=bool(find_nested_references([line]))))
             available_bytes -= _REFERENCE_BYTES + 16
-    if has_written:
-        with open_directory(store.directory) as directory:
-            sync_filesystem(directory)
     return ItemFilePage(items=items, next=ItemFileCursor(start_bytes=start) if file.read(1) else None)

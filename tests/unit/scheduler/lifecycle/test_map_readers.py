@@ -347,7 +347,7 @@ def test_stored_result_is_mapped_and_gathered_by_reference(
     for_each, _ = build_for_each(Source.for_result("list"), ConstantStore())
     gather = {"function": "m:f", "kwargs": {"all": build_argument(Source.for_result("each"), ConstantStore())}}
     reading.run = submit_run(harness, {"list": call(), "each": call(for_each=for_each, **ITEM), "all": gather})
-    store = ValueStore(tmp_path / "outputs/.values", sync=False)
+    store = ValueStore(tmp_path / "outputs/.values")
     items = [(n, "x" * (5_000 if n % 400 == 0 else 10)) for n in range(size)]
     finish_call(harness, worker, "list", output=Encoder(store).encode(items))
     harness.advance(seconds=1)
