@@ -104,6 +104,9 @@ class Delivery:
             raise ContentNeededError([entry for entry in files if entry.key in missing])
         if changes or plan.stale:
             self._change(changes, plan)
+        else:
+            with suppress(FileNotFoundError), _open_path(self._directory) as root:
+                shutil.rmtree(self._temporary_name, ignore_errors=True, dir_fd=root)
         self._set_directory_modes(plan.entries)
         self._record.finish(plan)
         self._save()
