@@ -22,7 +22,7 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, ValidationInfo, field_validator
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
-from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
+from warrener.config.base import PRESETS, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
@@ -380,14 +380,6 @@ class SiteSettings(CommonSettings):
     `warrener admin clean` removes them earlier. A longer period uses more disk space, but allows later reruns.
     """
 
-    input_cache_size: ByteSize | None = None
-    """The size of a site's cache for downloaded files that have a `sha256`, such as `50GB`.
-
-    Another run that needs the same file gets a local copy instead of transferring it again. By default, no files are
-    cached, except that the caches on SSH job hosts, for cross-site jobs, for `storage` and for `s3://` inputs hold
-    10 GB. This setting is read only when a worker starts, because it depends on the disk of one site.
-    """
-
     @property
     def local_stage_roots(self) -> tuple[Path, ...]:
         return tuple(root for root in self.stage_roots if isinstance(root, Path))
@@ -716,7 +708,7 @@ def _format_problem(problem: Mapping[str, Any]) -> str:
 
 
 def _is_target_setting(name: str) -> bool:
-    others = ("account", "slots", "site_root", "orphan_after", "input_cache_size")
+    others = ("account", "slots", "site_root", "orphan_after")
     return name in others or name.startswith(("target", "batch_", "ssh"))
 
 

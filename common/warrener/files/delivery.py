@@ -18,8 +18,9 @@ import shutil
 import stat
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
+from itertools import takewhile
 from pathlib import Path
 
 from warrener.core import system
@@ -28,7 +29,7 @@ from warrener.files.base import MissingContentError
 from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
 from warrener.files.digests import lock
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, copy_content
-from warrener.files.manifest import Entry, Manifest
+from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.safe_io import close_on_fork, open_directory, open_regular_file, try_lock, write_atomically
 from warrener.fs.threads import raise_if_cancelled
 from warrener.transfers.local_access import LocalAccess
@@ -62,10 +63,16 @@ class Delivery:
         self._backup_name = f"backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
         self._record, self._saved = DeliveryRecord(), b""
         self._real_dirs: dict[str, Path | None] = {"": directory}
+        self._opened: tuple[Path, int] | None = None
+        self._descriptors = ExitStack()
         self.changed: list[str] = []
         self.removed: list[str] = []
         self.backups: dict[str, Path] = {}
         self.superseded: dict[str, str] = {}
+
+    def close(self) -> None:
+        self._opened = None
+        self._descriptors.close()
 
     def place(
         self, entries: Iterable[Entry], run: Publication | None = None, *, is_stale: Callable[[str], bool] | None = None
@@ -164,14 +171,15 @@ class Delivery:
             self._make_directory(entry.path)
             return
         parent, _, name = entry.path.rpartition("/")
-        with _open_path(self._make_directory(parent)) as dir_fd, ExitStack() as stack:
+        with ExitStack() as stack:
+            dir_fd = self._open(self._make_directory(parent))
             if os.fstat(dir_fd).st_dev != os.fstat(temporary_fd).st_dev:  # A link or a mount leads elsewhere.
                 temporary_fd = stack.enter_context(self._open_temporary_dir(dir_fd))
                 self._create(entry, temporary_name, temporary_fd)
                 system.sync_filesystem(temporary_fd)
             found, new = self._inspect(entry.path), os.lstat(temporary_name, dir_fd=temporary_fd)
             if found is not None and (found.kind == "directory" or not self._record.has_written(found)):
-                self._clear(found, dir_fd)
+                self._clear(found)
             os.rename(temporary_name, name, src_dir_fd=temporary_fd, dst_dir_fd=dir_fd)
             stats = os.lstat(name, dir_fd=dir_fd)
             if entry.kind == "file" and os.path.samestat(stats, new) and stats.st_mtime_ns == new.st_mtime_ns:
@@ -180,28 +188,30 @@ class Delivery:
 
     def _remove(self, name: str) -> None:
         """Remove an earlier result, and the directories that this leaves empty."""
-        if (found := self._inspect(name, is_followed=True)) is None:
-            return
-        if found.kind != "directory":
+        found = self._inspect(name, is_followed=True)
+        if found is not None and found.kind != "directory":
             self._check_allowed(found)
-            with _open_path(self._make_directory(name.rpartition("/")[0])) as dir_fd:
-                self._clear(found, dir_fd, is_replaceable=self._record.has_written(found))
+            self._clear(found, is_replaceable=self._record.has_written(found))
             self.removed.append(name)
-            name = name.rpartition("/")[0]
-            if self._record.is_published(name):
-                return
+        parents = takewhile(lambda parent: not self._record.is_published(parent), iter_parents(name))
         with suppress(OSError):
-            while name:
-                parent, _, base = name.rpartition("/")
-                with _open_path(self._make_directory(parent)) as dir_fd:
-                    os.rmdir(base, dir_fd=dir_fd)
-                self._real_dirs[name] = None
-                name = "" if self._record.is_published(parent) else parent
+            for path in (name, *parents):
+                if self._find_directory(path) is not None:
+                    parent, _, base = path.rpartition("/")
+                    os.rmdir(base, dir_fd=self._open(self._make_directory(parent)))
+                    self._real_dirs[path] = None
 
-    def _clear(self, found: Entry, dir_fd: int, *, is_replaceable: bool = False) -> None:
+    def _open(self, directory: Path) -> int:
+        """Return a descriptor of a directory, which stays valid until another directory is opened."""
+        if self._opened is None or self._opened[0] != directory:
+            self.close()
+            self._opened = directory, self._descriptors.enter_context(_open_path(directory))
+        return self._opened[1]
+
+    def _clear(self, found: Entry, *, is_replaceable: bool = False) -> None:
         """Free a path. What is there is moved to the backups, unless it is an empty directory or `is_replaceable`."""
         parent, _, name = found.path.rpartition("/")
-        self._real_dirs[found.path] = None
+        self._real_dirs[found.path], dir_fd = None, self._open(self._make_directory(parent))
         if is_replaceable:
             os.unlink(name, dir_fd=dir_fd)
             return
@@ -228,7 +238,7 @@ class Delivery:
             with _open_path(path.parent) as dir_fd:
                 if (found := self._inspect(name)) is not None and found.kind != "directory":
                     is_own = self._record.has_written(found) and not self._record.is_published(name)
-                    self._clear(found, dir_fd, is_replaceable=is_own or self._record.is_being_replaced(found))
+                    self._clear(found, is_replaceable=is_own or self._record.is_being_replaced(found))
                 with suppress(FileExistsError):
                     os.mkdir(base, dir_fd=dir_fd)
             self._real_dirs[name] = path
@@ -264,7 +274,8 @@ class Delivery:
         parent, _, base = name.rpartition("/")
         if (directory := self._find_directory(parent)) is None:
             return None
-        with suppress(FileNotFoundError), _open_path(directory) as dir_fd:
+        with suppress(FileNotFoundError):
+            dir_fd = self._open(directory)
             mode = os.lstat(base, dir_fd=dir_fd).st_mode
             found = Entry(
                 name, "directory" if stat.S_ISDIR(mode) else "file", mode & 0o777, source=f"{directory}/{base}"
@@ -313,7 +324,8 @@ def open_delivery(
             while not try_lock(descriptor):
                 raise_if_cancelled()
                 time.sleep(_LOCK_POLL_INTERVAL_S)
-        yield Delivery(directory, state_dir, name, store, access)
+        with closing(Delivery(directory, state_dir, name, store, access)) as delivery:
+            yield delivery
 
 
 @contextmanager

@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import groupby, starmap, takewhile
+from pathlib import PurePosixPath
 from typing import Literal, NamedTuple
 
 KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
@@ -291,6 +292,44 @@ def is_selected(path: str, pattern: str) -> bool:
         return pattern in (".", path) or path.startswith(f"{pattern}/")
     expected, parts = pattern.split("/"), path.split("/")
     return len(expected) <= len(parts) and all(map(matches_glob, expected, parts))
+
+
+def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
+    """Return whether any of `paths` equals, contains or lies inside a path that a pattern in `names` matches.
+
+    Args:
+        paths: Relative paths without wildcards.
+        names: Relative paths in which `*` stands for any characters except `/`.
+    """
+    requested = {PurePosixPath(name).parts for name in names}
+    patterns = [name_parts for name_parts in requested if "*" in "".join(name_parts)]
+    prefixes = {name_parts[:length] for name_parts in requested for length in range(1, len(name_parts) + 1)}
+    return any(
+        parts in prefixes
+        or any(parts[:length] in requested for length in range(1, len(parts)))
+        or any(all(map(matches_glob, pattern, parts)) for pattern in patterns)
+        for parts in (PurePosixPath(path).parts for path in paths)
+    )
+
+
+def may_overlap(first: str, second: str) -> bool:
+    """Return whether two paths or patterns may refer to the same file, or one may be inside the other."""
+
+    def may_match(one: str, other: str) -> bool:
+        if "*" not in one or "*" not in other:
+            return matches_glob(one, other) or matches_glob(other, one)
+        starts, ends = (sorted((split(one), split(other)), key=len) for split in (_get_prefix, _get_suffix))
+        return starts[1].startswith(starts[0]) and ends[1].endswith(ends[0])
+
+    return all(map(may_match, PurePosixPath(first).parts, PurePosixPath(second).parts))
+
+
+def _get_prefix(pattern: str) -> str:
+    return pattern.partition("*")[0]
+
+
+def _get_suffix(pattern: str) -> str:
+    return pattern.rpartition("*")[2]
 
 
 class PathPatterns:

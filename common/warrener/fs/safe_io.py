@@ -17,14 +17,15 @@ import fcntl
 import os
 import secrets
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from io import BufferedReader
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import IO, BinaryIO
 
 from warrener.core import system
 
+_MAX_PATH_PARTS = 1_000
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _APPEND_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
@@ -44,6 +45,41 @@ def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> It
         yield descriptor
     finally:
         os.close(descriptor)
+
+
+def split_relative_path(name: str) -> Sequence[str]:
+    """Split a relative path into its components.
+
+    Raises:
+        OSError: If the path is invalid, is nested too deeply, or leads outside its base directory.
+    """
+    path = PurePosixPath(name)
+    if path.is_absolute() or ".." in path.parts or not path.parts or "\0" in name:
+        raise OSError(f"{name[:200]!r} is not a path inside its directory")
+    if len(path.parts) > _MAX_PATH_PARTS:
+        raise OSError(f"{name[:200]!r} is nested more than {_MAX_PATH_PARTS} directories deep")
+    return path.parts
+
+
+@contextmanager
+def open_parent(directory: Path, name: str, *, create: bool = False) -> Iterator[int]:
+    """Yield a descriptor of the parent directory of a relative path, optionally creating missing directories.
+
+    Raises:
+        OSError: If a directory on the path is a symlink or cannot be opened.
+    """
+    parts = split_relative_path(name)
+    if create:
+        directory.mkdir(parents=True, exist_ok=True)
+    with ExitStack() as stack:
+        dir_fd = stack.enter_context(open_directory(directory))
+        for part in parts[:-1]:
+            if create:
+                with suppress(FileExistsError):
+                    os.mkdir(part, dir_fd=dir_fd)
+            dir_fd = open_directory_fd(part, parent_fd=dir_fd)
+            stack.callback(os.close, dir_fd)
+        yield dir_fd
 
 
 def get_filesystem_time_s(directory: Path | int) -> float:

@@ -29,11 +29,11 @@ from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system import sync_filesystem
-from warrener.fs.job_files import open_parent
 from warrener.fs.safe_io import (
     create_new_file,
     get_filesystem_time_s,
     open_directory,
+    open_parent,
     open_regular_file,
     read_regular_file,
     write_atomically,

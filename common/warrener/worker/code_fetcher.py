@@ -33,10 +33,10 @@ from warrener.core.errors import (
 )
 from warrener.core.redaction import redact_secrets
 from warrener.core.system import sync_filesystem
+from warrener.files.base import WaitReporter
 from warrener.fs.cache_eviction import evict_files
 from warrener.fs.code_package import MAX_PACKAGE_BYTES, PACKAGE_MARKER_FILE, list_package_files
-from warrener.fs.job_files import WaitReporter, open_parent
-from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, write_atomically
+from warrener.fs.safe_io import open_directory, open_for_append, open_parent, read_regular_file, write_atomically
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.messages.dispatches import CodePackageDownloadLink, Dispatch
 

@@ -25,9 +25,8 @@ from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, is_u
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.files.manifest import FileView
+from warrener.files.manifest import FileView, has_overlap
 from warrener.fs.code_package import CodePackage, list_package_files
-from warrener.fs.job_files import has_overlap
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.workflows.command_words import CommandWord
 from warrener.workflows.glob_items import UnusableNameError, list_glob_items

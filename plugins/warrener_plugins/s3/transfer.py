@@ -18,7 +18,7 @@ from typing import Final, Self
 
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TargetDownError, TaskFailedError
-from warrener.fs.job_files import matches_glob
+from warrener.files.manifest import matches_glob
 from warrener.fs.project_roots import expand_roots
 from warrener.transfers.base import (
     DirectoryManifest,

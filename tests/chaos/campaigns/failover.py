@@ -103,7 +103,7 @@ class FailoverGroup:
             name, [*_UNSHARE_PREFIX, sys.executable, "-m", "warrener_services.job_submission"],
             WARRENER_WORKER=self.get_worker_name(n),
             WARRENER_TARGET_NAME="" if self.sites == 1 else self.get_worker_name(n),
-            WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50", WARRENER_INPUT_CACHE_SIZE="20MB",
+            WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50",
             WARRENER_SSH=str(self.sshd.client), WARRENER_TARGET_PYTHON=sys.executable,
             WARRENER_TARGET=f"{self._scheme}://127.0.0.1:{self.proxies[n].port}{self.get_remote_dir(n)}",
         )  # fmt: skip

@@ -13,13 +13,12 @@ from hypothesis import strategies as st
 
 from warrener.client.workflow_files import load_workflow_file
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
-from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.files.manifest import Entry, FileView, Manifest
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.command_words import CommandWord, list_script_words
 from warrener.workflows.glob_items import list_glob_items
-from warrener.workflows.job_inputs import resolve_inputs
+from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import GlobListingSpec
@@ -160,6 +159,12 @@ def test_file_parameter_is_relative_to_workflow_directory(project: Path) -> None
     assert definition.resolve_params({"f": "../b"}) == {"f": f"{project.parent}/b"}
 
 
+def resolve_inputs(spec: JobSpec, code_dir: Path | None, access: LocalAccess) -> list[Path]:
+    reader = SourceReader(access, None)
+    inputs = InputResolver(spec, FileView(), reader, code_dir).resolve()
+    return [Path(entry.source) for entry in (*inputs.entries, *reader.list_absolute(inputs.absolute, "here"))]
+
+
 def test_only_jobs_that_use_directory_are_rejected_by_worker_without_it(project: Path) -> None:
     plan = load_workflow(save(project, {"uses": {"shell": "sh run.sh"}, "other": {"shell": "date"}})).plan({}, run=RUN)
     uses, other = (JobSpec.model_validate(task.spec) for task in plan.tasks)
@@ -191,9 +196,11 @@ def test_code_package_wins_and_cached_job_gets_only_what_it_uses(project: Path, 
     code = {"plot.py": "import helper", "helper.py": "", "other.py": ""}
     for name, text in code.items():
         (run_dir / name).write_text(text)
-    spec = JobSpec(argv=("python", "plot.py"), outputs=("o",), env={CACHED_ENV_VAR: "1"}, directory=str(project))
-    inputs = resolve_inputs(spec, run_dir, LocalAccess(trusts_workflows=True), code)
-    assert [job_input.path for job_input in inputs] == [run_dir / "helper.py", run_dir / "plot.py"]
+    spec = JobSpec(argv=("python", "plot.py"), outputs=("o",), directory=str(project))
+    assert resolve_inputs(spec, run_dir, LocalAccess(trusts_workflows=True)) == [
+        run_dir / "helper.py",
+        run_dir / "plot.py",
+    ]
 
 
 PRODUCERS = {

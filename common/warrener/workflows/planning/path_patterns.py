@@ -18,7 +18,7 @@ from jinja2 import nodes
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
-from warrener.fs.job_files import matches_glob
+from warrener.files.manifest import matches_glob
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import Template, TemplateReferences, compile_template

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem
-from warrener.fs.job_files import has_overlap
+from warrener.files.manifest import has_overlap
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.planning.file_dependencies import TaskFileDependencies, is_task_result
 from warrener.workflows.planning.graph import TaskEdges

@@ -19,8 +19,7 @@ from warrener.fs.cleanup_policy import (
     SelectedRemoval,
     SiteCleanupPolicy,
 )
-from warrener.fs.job_files import open_parent
-from warrener.fs.safe_io import read_regular_file, write_atomically
+from warrener.fs.safe_io import open_parent, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import REMOVAL_BATCH_SIZE, fetch_run_statuses, list_run_entries
 from warrener_plugins.hpc.remote import cleanup_server

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from tests.support.complexity import is_superlinear
 from tests.support.sampling import case_count
 from warrener.core.errors import InvalidWorkflowError
-from warrener.fs.job_files import has_overlap
+from warrener.files.manifest import has_overlap
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 
