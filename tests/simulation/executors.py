@@ -23,6 +23,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.pools import DEFAULT_POOL, get_worker_pool
 from warrener.core.task_kinds import TaskKind
+from warrener.files.base import MissingContentError
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD
@@ -69,6 +70,8 @@ class ExecutionLog:
         """The outputs that may be in the result cache."""
         self.tokens: list[str] = []
         """The tokens of the deferred tasks that have not received a callback yet."""
+        self.recreating: set[tuple[str, int]] = set()
+        """The tasks that run a cached job again, which they do without leading its key."""
         self.numbers = 0
         self.on_dispatch: Callable[[Dispatch], None] = lambda dispatch: None
         """Called with each dispatch when its execution begins."""
@@ -78,9 +81,8 @@ class ExecutionLog:
     ) -> Execution:
         self.on_dispatch(dispatch)
         ref = dispatch.ref
-        execution = Execution(
-            ref, worker, process, assignment, _get_cache_key(dispatch) if dispatch.on_lost == "retry" else None
-        )
+        is_exclusive = dispatch.on_lost == "retry" and ref.task not in self.recreating
+        execution = Execution(ref, worker, process, assignment, _get_cache_key(dispatch) if is_exclusive else None)
         if get_worker_pool(worker) not in self.pools:
             self._loop.violate(f"{ref} began on {worker}, whose pool does not serve its project")
         self._trace.add(worker, "begin", ref, "claimed" if execution.claimed else "direct")
@@ -160,6 +162,10 @@ class ExecutionLog:
     def _is_subject_to_lease(self, execution: Execution) -> bool:
         process = execution.process
         return process is None or (not process.frozen and self._loop.now_s - process.thawed_s > THAW_GRACE_S)
+
+
+_OUTPUTS = NO_FILES._replace(outputs="a" * 64, output_digest="a")
+"""What cached jobs write. The jobs that read it often find it missing."""
 
 
 def _get_cache_key(dispatch: Dispatch) -> str | None:
@@ -361,6 +367,8 @@ class SimJobExecutor:
                 raise TaskFailedError(FailureCause.ERROR, "it could not read the files")
             return answer_file_request(assignment.dispatch)
         job = self._runners.jobs.get(assignment.ref)  # A previous worker instance may have started the job.
+        if job is None and (layers := assignment.dispatch.layers) and self._rng.random() < 0.3:
+            raise MissingContentError("file", [self._rng.choice(layers).task])
         try:
             await self._disk()
             job = self._runners.start(assignment)
@@ -373,7 +381,7 @@ class SimJobExecutor:
             raise
         match job.ended:
             case "success":
-                assignment.files = NO_FILES
+                assignment.files = _OUTPUTS if _get_cache_key(assignment.dispatch) else NO_FILES
                 return job.output
             case "exit":
                 raise TaskFailedError(FailureCause.EXIT, "it ended with code 3", exit_code=FAILING_EXIT)

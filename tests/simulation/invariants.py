@@ -151,6 +151,8 @@ class InvariantChecker:
     def _check_task(self, previous: TaskSnapshot | None, task: TaskSnapshot, run: RunSnapshot) -> None:
         if previous == task:
             return
+        if task.is_internal:
+            self._executions.recreating.add((task.run, task.n))
         name = f"{task.run}/{task.n}"
         before = previous.state if previous is not None else TaskState.WAITING
         if previous is None or previous.state is not task.state or previous.attempt != task.attempt:

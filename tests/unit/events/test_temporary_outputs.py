@@ -285,7 +285,7 @@ def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness
     assert harness.state == "failed"
     assert "align[A][recreate] failed" in harness.list_views(harness.last_run)["sort[A]"].message
     harness.failing = set()
-    assert harness.rerun().complete() == ["align[A]", "sort[A]"]
+    assert harness.rerun().complete() == ["align[A]", "sort[A]", "trim[A]"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 

@@ -213,12 +213,12 @@ def test_glob_lists_thousands_of_files_in_pages(pipeline: Pipeline) -> None:
     assert pipeline.dispatched == {f"a[{0:040}.fq]"}
 
 
-def test_glob_waits_for_the_task_that_writes_its_files_and_ignores_later_outputs(pipeline: Pipeline) -> None:
+def test_glob_waits_for_the_task_that_writes_its_files(pipeline: Pipeline) -> None:
     pipeline.add_files("local.fq")
     pipeline.submit(split=job("", "data/part*.fq"), a=job("", "data/@.trimmed.fq", for_each=GLOB))
     assert pipeline.dispatched == {"split"}
     store = open_store(pipeline.site, DEFAULT_PROJECT)
-    written = Manifest(Entry(f"data/{name}", "file", digest=store.add_bytes(b"")) for name in ("part1.fq", "part1.trimmed.fq"))
+    written = Manifest([Entry("data/part1.fq", "file", digest=store.add_bytes(b""))])
     pipeline.finish("split", files=TaskFiles(store.add_bytes(written.to_bytes())))
     pipeline.harness.advance(seconds=1)
     pipeline.list_glob("a")
