@@ -364,7 +364,7 @@ class SimJobExecutor:
         if FILES_FIELD in assignment.dispatch.body:
             await asyncio.sleep(self._rng.choice((0.0, 0.02, 1.5)))
             if self._rng.random() < 0.05:
-                raise TaskFailedError(FailureCause.ERROR, "it could not read the files")
+                raise TaskFailedError(FailureCause.LOST, "its worker has given up")
             return answer_file_request(assignment.dispatch)
         job = self._runners.jobs.get(assignment.ref)  # A previous worker instance may have started the job.
         if job is None and (layers := assignment.dispatch.layers) and self._rng.random() < 0.3:

@@ -49,7 +49,8 @@ def _add_data(rng: Random, task: dict[str, Any]) -> None:
         if "call" in task:
             task["call"]["args"]["KEY"] = key
         else:
-            task["env"] = {"KEY": key}
+            # A helper examines the files of a job in the workflow's directory, even if its key is explicit.
+            task |= {"env": {"KEY": key}, "workdir": "project" if n else "private"}
 
 
 def _generate_plain(rng: Random, names: list[str]) -> dict[str, Any]:

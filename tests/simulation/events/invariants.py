@@ -43,7 +43,7 @@ _FORBIDDEN_ROWS = {
 }
 _CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
-    UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL"""
+    UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL AND name NOT LIKE '%][]'"""
 _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
     (SELECT count(*) FROM versions v WHERE v.run = t.run AND v.task = t.name) FROM tasks t JOIN runs r ON r.id = t.run
     WHERE json_valid(spec) AND spec -> '$.data.produces' NOT NULL"""
@@ -67,7 +67,9 @@ class EventInvariantChecker:
                 self._loop.violate(f"the wait {name} sleeps, and its {what} has come")
         self._cache_lookups.update(self._query(_CACHE_LOOKUPS))
         before, self._ended = self._ended, {*self._query(_ENDS)}
-        self._ends.update(self._ended - before)
+        # A large run that was queued to restart has its final state again while it is being reopened.
+        reopening = self._query("SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL AND paused_at NOT NULL")
+        self._ends.update(self._ended - before - {*reopening})
 
     def list_violations(self) -> list[str]:
         """Return a description of everything that is wrong or still incomplete."""
