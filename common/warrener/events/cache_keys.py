@@ -87,6 +87,14 @@ def render_cached_spec(
     return resolve_spec(without_token, results, eval_budget=eval_budget)
 
 
+def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, Json]) -> bool:
+    """Return whether a worker must examine a cached task's files before its lookup. `body` is its rendered spec."""
+    uses_files = (
+        unresolved_spec["data"]["cache"]["key"] == "auto" or "function" in body or body.get("workdir") == "project"
+    )
+    return uses_files and unresolved_spec["kind"] == TaskKind.JOB
+
+
 def compute_task_id(unresolved_spec: Mapping[str, Any], root: RunRow, callers: Sequence[Json]) -> str:
     """Return a digest that is the same for a task, or a map item, in every run of its workflow.
 
@@ -125,6 +133,7 @@ def compute_cache_key(
         TaskFailedError: With cause `TEMPLATE`, if an explicit key does not render to a usable value.
     """
     cache, context = unresolved_spec["data"]["cache"], build_context(unresolved_spec, results)
+    is_function_job = "function" in body and unresolved_spec["kind"] == TaskKind.JOB
     if cache["key"] == "auto":
         values = _group_fields(body)
         values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(root, cache)}
@@ -134,11 +143,11 @@ def compute_cache_key(
         values = {"key": key, "declared outputs": [body.get("outputs"), body.get("temporary")]}
         if "environment" in body:  # No template can put the installed packages into the key.
             values["environment"] = _get_relevant_value("environment", body["environment"])
-        if "function" in body and unresolved_spec["kind"] == TaskKind.JOB:
+        if is_function_job:
             values |= _group_fields(body)  # The key replaces only what the function cannot see, such as the time.
     values["cache version"] = cache["version"]
     parts = {name: _compute_digest(value)[:32] for name, value in values.items() if value is not None}
-    has_inputs = cache["key"] == "auto" or "function" in body
+    has_inputs = cache["key"] == "auto" or is_function_job
     task_id, directory = compute_task_id(unresolved_spec, root, callers), None if has_inputs else body.get("directory")
     scopes: dict[str, Json] = {
         "project": [],

@@ -38,6 +38,7 @@ from warrener.events.cache_keys import (
     CacheKey,
     compute_cache_key,
     compute_task_id,
+    needs_input_digests,
     render_cached_spec,
 )
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
@@ -579,7 +580,7 @@ class _RunPredictor:
         queries = [
             InputQuery(n=n, job=one.body, layers=one.layers, is_fast=one.spec["data"]["cache"]["inputs"] == "fast")
             for n, one in enumerate(lookups)
-            if one.task.kind is TaskKind.JOB
+            if needs_input_digests(one.spec, one.body)
         ]
         if queries and dry_run.near is None:
             task_id = compute_task_id(lookups[0].spec, dry_run.root, self._callers)

@@ -12,7 +12,6 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import EventProcessorInboxType
@@ -21,6 +20,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.events.cache_keys import (
     CacheKey,
     compute_cache_key,
+    needs_input_digests,
     render_cached_spec,
 )
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
@@ -249,7 +249,7 @@ def _compute_cache_key(
     """
     results, state = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state
     body = render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget())
-    if row.kind == TaskKind.JOB and state.input_digest is None:
+    if state.input_digest is None and needs_input_digests(unresolved_spec, body):
         return body, None
     return body, compute_cache_key(
         unresolved_spec,

@@ -187,6 +187,11 @@ def test_jobs_share_a_query_only_if_the_same_workers_can_take_them_equally_soon(
     assert driver.running == ["t0[inputs][]", "t2[inputs][]", "t3[inputs][]"]
 
 
+def test_explicit_key_is_looked_up_without_a_worker() -> None:
+    driver = FileDriver({"a": CACHED | {"cache": {"key": "k"}}})
+    assert (driver.running, driver.harness.get_task(driver.run).wait_type) == ([], "cache")
+
+
 def test_rerun_does_not_wait_for_a_query() -> None:
     driver = FileDriver({"a": job(), "b": CACHED | {"needs": ["a"]}})
     driver.perform("a")
