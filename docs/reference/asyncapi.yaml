@@ -1416,7 +1416,7 @@ components:
           type: boolean
         code_address:
           anyOf:
-          - $ref: '#/components/schemas/CodePackageDownloadLink'
+          - $ref: '#/components/schemas/UploadDownloadLink'
           - type: 'null'
           default: null
       required:
@@ -1719,7 +1719,7 @@ components:
       - seq
       title: ClaimRejection
       type: object
-    CodePackageDownloadLink:
+    UploadDownloadLink:
       description: 'The parameters of the signed URL from which a worker downloads a job''s code package.
 
 
@@ -1750,7 +1750,7 @@ components:
       - chunks
       - until_s
       - signature
-      title: CodePackageDownloadLink
+      title: UploadDownloadLink
       type: object
     DeletedQueueNotice:
       description: A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting
@@ -1954,7 +1954,7 @@ components:
           title: Recreates
         code_address:
           anyOf:
-          - $ref: '#/components/schemas/CodePackageDownloadLink'
+          - $ref: '#/components/schemas/UploadDownloadLink'
           - type: 'null'
           default: null
         traceparent:

@@ -174,9 +174,7 @@ tasks:
 """
 
 
-def test_rerun_keeps_code_package_and_values_unless_replaced(
-    terminal: Terminal, client: Client, tmp_path: Path
-) -> None:
+def test_rerun_keeps_upload_and_values_unless_replaced(terminal: Terminal, client: Client, tmp_path: Path) -> None:
     log, script = tmp_path / "log", tmp_path / "go"
     (tmp_path / "flow.yaml").write_text(WITH_CODE)
     script.write_text(f"touch $1; echo old-$1 >>{log}")

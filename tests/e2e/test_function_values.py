@@ -98,7 +98,7 @@ class Flow:
             "tasks": tasks,
             "returns": result,
         }
-        self.client.upload_package(built.package)
+        self.client.upload(built.package)
         self.handle = self.client.submit(self.definition, params=params)
         self.handle.result(timeout=100)
         return load_run_result(self.client, self.handle.id, self.definition, built.package)

@@ -25,10 +25,10 @@ from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until_sync
 from tests.support.web_server import FakeResponse, WebServer
 from warrener import Client
+from warrener.client.uploads import read_directory
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.db.store import open_store
-from warrener.fs.code_package import build_package
 
 PROJECTS = ("ocean", "land")
 CANARY = f"canary{token_hex(8)}"
@@ -205,19 +205,13 @@ def test_sources_with_the_same_name_are_independent(server: SharedServer) -> Non
 
 def test_digest_gives_no_access_to_code_of_another_project(server: SharedServer, tmp_path: Path) -> None:
     (tmp_path / "model").write_text("private")
-    server.ocean.upload_package(package := build_package(tmp_path))
+    server.ocean.upload(package := read_directory(tmp_path))
     task = {"shell": "grep private model"}
     assert run_task(server.ocean, task, code=package.code).state == "succeeded"
-    offer = httpx.put(
-        f"{server.url}/api/v1/code-packages/{package.digest}",
-        json={"chunks": [package.digest]},
-        headers=bearer(server.tokens["land"]),
-        timeout=60,
-    )
-    assert offer.json() == {"missing": [package.digest]}
+    assert server.land.find_missing_uploads([package.digest]) == {package.digest: 0}
     with pytest.raises(InvalidRequestError, match="has not been uploaded to the project land"):
         run_task(server.land, task, code=package.code)
-    server.admin.upload_package(package, project="land")
+    server.admin.upload(package, project="land")
     assert run_task(server.land, task, code=package.code).state == "succeeded"
 
 

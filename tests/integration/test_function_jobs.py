@@ -18,11 +18,11 @@ from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
 from tests.support.slurm import make_batch_target
 from tests.support.ssh import make_ssh_settings
+from warrener.client.uploads import Upload
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.files.base import MissingContentError
 from warrener.files.workspace import open_store
-from warrener.fs.code_package import CodePackage, build_package_from_files
 from warrener.messages.files import InputQuery, Layer
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
@@ -89,10 +89,8 @@ def list_modules():
 """
 HELPER = 'VERSION = "packaged"\ndef check():\n    raise ValueError("bad row")\n'
 ORIGINS = '{"etl.py": "etl.py", "helper.py": "src/helper.py"}'
-PACKAGE = CodePackage(
-    build_package_from_files(
-        {"etl.py": SOURCE.encode(), "helper.py": HELPER.encode(), ".origins.json": ORIGINS.encode()}
-    )
+PACKAGE = Upload.from_contents(
+    {"etl.py": SOURCE.encode(), "helper.py": HELPER.encode(), ".origins.json": ORIGINS.encode()}, python="host:python"
 )
 _numbers = count(1)
 
@@ -101,8 +99,8 @@ def make_call(
     worker: JobExecutorHarness, name: str, kwargs: Any = None, after: Sequence[AssignedAttempt] = (), **fields: Any
 ) -> AssignedAttempt:
     """Return an attempt of a cached function, whose upstream tasks are `after`."""
-    worker.site.packages_dir.mkdir(parents=True, exist_ok=True)
-    (worker.site.packages_dir / PACKAGE.digest).write_bytes(PACKAGE.content)
+    for content in (PACKAGE.manifest_bytes, *PACKAGE.contents.values()):
+        open_store(worker.site, "default").add_bytes(content)
     assignment = worker.make_assignment()
     body = {"function": f"etl:{name}", "kwargs": kwargs or {}, "code": PACKAGE.digest, **fields}
     layers = [Layer(one.dispatch.n, one.files.outputs) for one in after]

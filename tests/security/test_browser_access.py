@@ -39,8 +39,8 @@ SIGNED_ROUTES = {
     ("POST", "/api/v1/login"),
     ("POST", "/api/v1/hooks/{source}"),
     ("POST", "/api/v1/callbacks/{token}"),
-    ("GET", "/api/v1/code-packages/{digest}/chunks/{n}"),
-    ("GET", "/api/v1/code-packages/{digest}/run-values"),
+    ("GET", "/api/v1/uploads/manifests/{digest}/chunks"),
+    ("GET", "/api/v1/uploads/manifests/{digest}/run-values"),
 }
 """The routes that check a signature or a token in the request themselves. They never read a cookie."""
 OPEN_ROUTES = {("GET", "/health"), ("GET", "/api/v1/login"), *SIGNED_ROUTES}

@@ -1,4 +1,4 @@
-"""Secrets do not leak into code packages, provenance exports or the display of dead letters."""
+"""Secrets do not leak into uploads, provenance exports or the display of dead letters."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from warrener.client.uploads import read_directory
 from warrener.core.errors import InvalidRequestError
 from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.fs.code_package import build_package, list_package_files
 from warrener_plugins.provenance.collector import SecretNameRedactor
 from warrener_services.gateway.kinds.dead_letters import build_dead_letter_detail
 
@@ -20,10 +20,10 @@ def test_symlink_cannot_add_excluded_file_to_package(tmp_path: Path, secret: str
     (tmp_path / secret).write_text("hunter2")
     (tmp_path / ".warrenerignore").write_text("private")
     (tmp_path / "copy").symlink_to(".warrenerignore")
-    assert [file.name for file in list_package_files(build_package(tmp_path).content)] == [".warrenerignore", "copy"]
+    assert read_directory(tmp_path).paths == [".warrenerignore", "copy"]
     (tmp_path / "logo.png").symlink_to(secret)
     with pytest.raises(InvalidRequestError, match=r"logo\.png"):
-        build_package(tmp_path)
+        read_directory(tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,6 @@ from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import AttemptOutcome
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.attempt_runner import discard_log
-from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.gateway.context import GatewayContext
@@ -58,8 +57,8 @@ class CacheHarness(EventsHarness):
     def restart_worker(self) -> None:
         """Forget everything that the worker has only in memory."""
         access = LocalAccess(trusts_workflows=True)
-        host, code_fetcher = LocalJobHost(self.site, access), CodePackageFetcher(self.site.packages_dir, "")
-        self._files = JobFiles(host, SiteFiles(self.site), access, code_fetcher, UrlInputFetcher(self.site))
+        host = LocalJobHost(self.site, access)
+        self._files = JobFiles(host, SiteFiles(self.site), access, UrlInputFetcher(self.site))
 
     @property
     def gateway(self) -> GatewayContext:

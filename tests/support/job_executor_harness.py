@@ -17,11 +17,10 @@ from warrener.environments.images import get_engine_marker
 from warrener.environments.lifecycle import get_project_marker
 from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.dispatches import CodePackageDownloadLink, Dispatch
+from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
 from warrener.transfers.local_access import LocalAccess
-from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.job_files import JobFiles
@@ -40,8 +39,8 @@ class JobExecutorHarness:
         self.secrets.mkdir(exist_ok=True)
         self.target = target or LocalTarget(self.site.attempts_dir)
         self.access = LocalAccess(forbidden=(self.site.root, self.secrets), trusts_workflows=True)
-        host, code_fetcher = LocalJobHost(self.site, self.access), CodePackageFetcher(self.site.packages_dir, "")
-        self.files = JobFiles(host, SiteFiles(self.site), self.access, code_fetcher, UrlInputFetcher(self.site))
+        host = LocalJobHost(self.site, self.access)
+        self.files = JobFiles(host, SiteFiles(self.site), self.access, UrlInputFetcher(self.site))
         self.executor = JobExecutor(
             self.target, self.secrets, site=self.site, worker=WorkerName(name), files=self.files
         )
@@ -70,8 +69,6 @@ class JobExecutorHarness:
             task_kind=TaskKind.JOB,
             body={"argv": ["/bin/sh", "-c", script], **body},
             timeout_s=timeout_s,
-            # This permits the job to use a package that the test has put into the site's cache.
-            code_address=CodePackageDownloadLink(chunks=1, until_s=0, signature="0" * 32),
         )
         until_s = time.clock_gettime(time.CLOCK_BOOTTIME) + lease_s
         return AssignedAttempt(dispatch, self.site, "0" * 32, InstanceId("boot1"), until_s, self.log)

@@ -17,13 +17,13 @@ from warrener.api.runs import RunRequest, SubmittedRun
 from warrener.client.async_connection import AsyncGatewayConnection
 from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi
-from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
 from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.endpoints.users import UserApi
 from warrener.client.function_calls import FunctionCallManager, RemoteFunction
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class AsyncClient(
-    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi, ObjectApi
+    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, PoolApi, ObjectApi
 ):
     """An asyncio client for the gateway, with the same methods as `Client`.
 

@@ -32,10 +32,11 @@ from pathlib import Path
 from typing import Any
 
 from warrener.client.changed_globals import JobCode
+from warrener.client.source_trees import list_tree_files
+from warrener.client.uploads import Upload
 from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
-from warrener.fs.code_package import CodePackage, build_package_from_files, list_source_files
 from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.job import ORIGINS_FILE, PICKLED_MODULE
@@ -88,7 +89,7 @@ _FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
 class FunctionPackage:
     """The code of a Python workflow. Set the workflow's `code` to `package.code`, and upload `package`."""
 
-    package: CodePackage
+    package: Upload
     _job_fields: Mapping[int, dict[str, Json]]
 
     def get_job_fields(self, function: Function) -> dict[str, Json]:
@@ -140,7 +141,7 @@ def build_function_package(
     files |= {name: module.source for name, module in paths.items()} | {ORIGINS_FILE: json.dumps(origins).encode()}
     files |= (constants.files if constants else {}) | (_read_cloudpickle() if pickles else {})
     interpreter = f"{socket.gethostname()}:{sys.executable}"
-    return FunctionPackage(CodePackage(build_package_from_files(files), python=interpreter), job_fields)
+    return FunctionPackage(Upload.from_contents(files, python=interpreter), job_fields)
 
 
 def _get_import_name(function: Function) -> str | None:
@@ -218,7 +219,7 @@ def _iter_package_files(modules: Mapping[str, LocalModule], directory: Path) -> 
     for name, root in packages.items():
         if any(parent in packages for parent in list_with_parents(name)[:-1]):
             continue
-        for file in list_source_files(root, skip=excluded, strict=False):
+        for file in list_tree_files(root, skip=excluded, strict=False):
             path = root / file
             if file.endswith(".py") and not all(part.isidentifier() for part in Path(file[:-3]).parts):
                 continue

@@ -41,7 +41,7 @@ DEFAULT_IN_FLIGHT = 1_000
 
 _HANDLED_BY_GATEWAY = re.compile(
     r"/runs/(completions|results)|/dry-runs|/login-codes|/deployments(?!.*/(trigger|backfills)$).*|/apply"
-    r"|/(cache|code-packages|me/|projects|tokens|users).*"
+    r"|/(cache|me/|projects|tokens|uploads|users).*"
     + "".join(f"|/(?:{kind.path_pattern})" for kind in KINDS.values() if not kind.needs_scheduler)
 )
 """The paths of requests that only read or store something, although their method is not GET."""

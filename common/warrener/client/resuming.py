@@ -51,11 +51,10 @@ _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STAT
 _SourceFiles = dict[str, tuple[int, int, int] | None]
 
 
-def submit_workflow(client: Client, workflow: LoadedWorkflow, **options: Any) -> Run:
-    """Upload a workflow's code and submit a run. The `options` are those of `Client.submit`."""
-    if workflow.package is not None:
-        client.upload_package(workflow.package, project=options.get("project"))
-    return client.submit(workflow.definition.definition, workflow.params, **options)
+def submit_workflow(client: Client, workflow: LoadedWorkflow, notify: Callable[[str], None], **options: Any) -> Run:
+    """Upload what a workflow needs, and submit a run. The `options` are those of `Client.submit`."""
+    definition = client.upload_workflow(workflow, project=options.get("project"), on_progress=notify)
+    return client.submit(definition, workflow.params, **options)
 
 
 def is_interrupted(run: RunDetailView) -> bool:
@@ -374,7 +373,7 @@ class RunStarter:
         tags += [self._objects_tag] if self._objects_tag else []
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
-        run = self._run = submit_workflow(self._client, self._workflow, **options)
+        run = self._run = submit_workflow(self._client, self._workflow, self._follower.notify, **options)
         if run.new:
             name = self._workflow.definition.name
             self._follower.notify(

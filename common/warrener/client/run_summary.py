@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.client.job_locations import format_job, format_partial_output
-from warrener.client.published_files import list_published_files
+from warrener.client.published_files import PublishedFiles, list_published_files
 from warrener.client.run_progress import (
     clean_output_line,
     format_logs_command,
@@ -124,14 +125,16 @@ class RunSummary:
         return TaskFailedError(cause, message, exit_code=failure.task.exit_code)
 
 
-def summarize_run(client: Client, run: str) -> RunSummary:
-    """Read the summary of a finished run, given its ID."""
+def summarize_run(
+    client: Client, run: str, download: Callable[[RunDetailView], PublishedFiles] | None = None
+) -> RunSummary:
+    """Read the summary of a finished run, given its ID. `download` publishes results that only a client can."""
     detail = client.get_status(run)
     noted: list[TaskView] = []
     counts = _count_tasks(client, detail, noted)
     failure = _read_failure(client, detail)
     has_publish = any(task.name == PUBLISH_TASK_NAME for task in detail.tasks)
-    published = list_published_files(client, detail.id) if has_publish else None
+    published = list_published_files(client, detail.id, download and partial(download, detail)) if has_publish else None
     # If not all files are known, their directory stands for them.
     paths = [] if published is None else [published.directory] if published.omitted else published.paths
     return RunSummary(
@@ -139,7 +142,7 @@ def summarize_run(client: Client, run: str) -> RunSummary:
         {label: counts[label] for label in _COUNT_ORDER},
         paths,
         failure,
-        warnings=_group_warnings(noted),
+        warnings=[*_group_warnings(noted), *map(clean_output_line, published.warnings if published else ())],
         leftovers=published.leftovers if published else (),
         leftover_count=published.leftover_count if published else 0,
     )

@@ -16,6 +16,7 @@ from typing import Any, TextIO
 
 from warrener.api.runs import DryRunView
 from warrener.client.embedded import Connection, connect
+from warrener.client.published_files import download_results
 from warrener.client.resuming import RunStarter, StartedRun, is_interrupted
 from warrener.client.run_progress import ProgressCallback, RunFollower
 from warrener.client.run_summary import RunSummary, summarize_run
@@ -118,7 +119,8 @@ def run_to_end(
                     # An earlier command may have requested the run's cancellation just before this one took it over.
                     if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
                         break
-                summary = follower.retry(partial(summarize_run, connection.client, run.id))
+                download = partial(download_results, connection.client, workflow.directory, follower.notify)
+                summary = follower.retry(partial(summarize_run, connection.client, run.id, download))
             except BaseException as error:
                 if run is not None or isinstance(error, KeyboardInterrupt):
                     starter.stop(partial(_notify_if_possible, follower))
@@ -170,11 +172,8 @@ def preview_run(
     with connect(
         workflow.directory, profile=profile, target=target, batch_options=batch_options, read_only=True
     ) as connection:
-        if workflow.package is not None:
-            connection.client.upload_package(workflow.package, project=options.get("project"))
-        return connection.client.dry_run(
-            workflow.definition.definition, workflow.params, target=connection.target, **options
-        )
+        definition = connection.client.upload_workflow(workflow, project=options.get("project"))
+        return connection.client.dry_run(definition, workflow.params, target=connection.target, **options)
 
 
 def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:

@@ -29,13 +29,13 @@ from warrener.api.runs import RunDetailView, SubmittedRun
 from warrener.client.blocking import BlockingWrapper, blocking, get_result
 from warrener.client.connection import BlockingGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
-from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
 from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.endpoints.users import UserApi
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
@@ -94,7 +94,7 @@ class Run(BlockingWrapper[AsyncRun]):
 
 
 class _CombinedClientApi(
-    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi, ObjectApi
+    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, PoolApi, ObjectApi
 ):
     """The coroutines that `Client` wraps."""
 
@@ -295,9 +295,12 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     get_backfill = blocking(_CombinedClientApi.get_backfill)
     cancel_backfill = blocking(_CombinedClientApi.cancel_backfill)
 
-    # Code packages
+    # Uploads
     prepare = blocking(_CombinedClientApi.prepare)
-    upload_package = blocking(_CombinedClientApi.upload_package)
+    upload_workflow = blocking(_CombinedClientApi.upload_workflow)
+    upload = blocking(_CombinedClientApi.upload)
+    find_missing_uploads = blocking(_CombinedClientApi.find_missing_uploads)
+    get_upload = blocking(_CombinedClientApi.get_upload)
 
     # Function calls
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import redirect_stdout
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from warrener.core.errors import InvalidWorkflowError
+from warrener.client.uploads import Upload
+from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import ValidationProblem, format_problems
-from warrener.fs.code_package import CodePackage
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.workflows.loader import load_workflow, set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -31,8 +31,8 @@ class LoadedWorkflow:
     """A validated workflow that is ready to be submitted or deployed."""
 
     definition: WorkflowDefinition
-    package: CodePackage | None
-    """The code that the definition refers to. It must be uploaded before the workflow is submitted."""
+    package: Upload | None
+    """The code that the definition refers to. `Client.upload_workflow` uploads it."""
     directory: Path
     """The absolute path of the workflow's directory."""
     params: Mapping[str, Json]
@@ -46,7 +46,7 @@ def load_workflow_file(
     read_params: ParamsReader | None = None,
     check: DefinitionCheck = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
-    code: CodePackage | None = None,
+    code: Upload | None = None,
     is_remote: bool = False,
 ) -> LoadedWorkflow:
     """Load and validate one workflow from a file.
@@ -58,7 +58,7 @@ def load_workflow_file(
             workflow can depend on these values, so they are read while it is loaded. The run's inputs must then exist.
         check: An additional check, which is applied only if the workflow is otherwise valid.
         overrides: Values that replace top-level fields of the workflow.
-        code: The code package that `overrides` refers to, whose files can be inputs.
+        code: The upload that `overrides` refers to, whose files can be inputs.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
 
     Raises:
@@ -78,12 +78,30 @@ def load_workflow_file(
         if read_params is None or name not in (None, definition.name):
             return list(check(definition))
         params.update(read_params(definition.params))
-        return [*check(definition), *find_missing_inputs(definition, params, code, is_remote=is_remote)]
+        return [*check(definition), *check_inputs(definition, params, code.paths if code else (), is_remote=is_remote)]
 
     definition = load_workflow(path, check=check_run, overrides=overrides)
     if name not in (None, definition.name):
         raise InvalidWorkflowError([f"{path}: there is no workflow {name!r}; the file defines {definition.name}"])
     return LoadedWorkflow(definition, None, path.absolute().parent, params)
+
+
+def check_inputs(
+    definition: WorkflowDefinition,
+    params: Mapping[str, Json] | None,
+    uploaded: Collection[str] = (),
+    *,
+    is_remote: bool,
+) -> list[ValidationProblem]:
+    """Return the result of `find_missing_inputs` for the server that the settings name."""
+    if problems := find_missing_inputs(definition, params, uploaded, is_remote=is_remote):
+        from warrener.client.local_server import is_gateway_configured
+        from warrener.config.config_file import load_configuration
+
+        with suppress(InvalidSettingsError):
+            if is_gateway_configured(load_configuration(Path(definition.directory or "."))):
+                return find_missing_inputs(definition, params, uploaded, is_remote=is_remote, has_gateway=True)
+    return problems
 
 
 def split_workflow_name(file: Path | str) -> tuple[Path, str | None]:
@@ -139,11 +157,7 @@ def load_python_workflow(
     directory = Path.cwd() if compiler.file is None else compiler.file.parent
     fields = compiled.definition if "directory" in overrides else set_directory(compiled.definition, directory)
     definition = WorkflowDefinition.parse({**fields, **overrides}, locate=compiled.locate)
-    missing = (
-        []
-        if read_params is None
-        else find_missing_inputs(definition, compiled.params, compiled.package, is_remote=is_remote)
-    )
+    missing = [] if read_params is None else check_inputs(definition, compiled.params, is_remote=is_remote)
     if problems := [*check(definition), *missing]:
         raise InvalidWorkflowError(format_problems(problems, compiled.locate))
     return LoadedWorkflow(definition, compiled.package, directory, compiled.params)

@@ -554,6 +554,12 @@ class GatewaySettings(CommonSettings):
 
     A higher value bridges longer scheduler outages, but the last runs in the backlog wait longer.
     """
+    upload_quota: ByteSize = 20 * 10**9
+    """The size of the files that clients may upload to each project. They are stored in the database.
+
+    A file counts once, and for as long as a run or a deployment refers to it. A higher value allows larger inputs from
+    computers that share no file system with the workers, but the database and its backups grow.
+    """
     max_workers: int = Field(default=5_000, ge=1, le=1_000_000)
     """The maximum number of workers that each scheduler tracks in each worker pool.
 

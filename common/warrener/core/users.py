@@ -56,6 +56,18 @@ def contains_token(data: bytes, own_token: str = "") -> bool:
     return has_own_token or _API_TOKEN_PATTERN.search(data) is not None
 
 
+class TokenScanner:
+    """Applies `contains_token` to data that arrives in chunks, and keeps the result in `has_token`."""
+
+    def __init__(self, own_token: str = "") -> None:
+        self._own_token, self._tail, self.has_token = own_token, b"", False
+
+    def update(self, chunk: bytes) -> None:
+        data = self._tail + chunk
+        self.has_token = self.has_token or contains_token(data, self._own_token)
+        self._tail = data[-len(self._own_token.encode()) - 64 :]
+
+
 def is_api_token(token: str) -> bool:
     """Return whether a token is meant to be a user's, as opposed to the gateway's own token."""
     return token.startswith(API_TOKEN_PREFIX)

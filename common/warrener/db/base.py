@@ -42,12 +42,13 @@ from warrener.db.queries.pools import PoolQueries
 from warrener.db.queries.retention import RunRetentionQueries
 from warrener.db.queries.run_commands import RunCommandQueries
 from warrener.db.queries.run_graphs import RunGraphQueries
-from warrener.db.queries.runs import CodePackageQueries, RunQueries
+from warrener.db.queries.runs import RunQueries
 from warrener.db.queries.schedules import ScheduleOccurrenceQueries, ScheduleQueries
 from warrener.db.queries.sessions import SessionQueries
 from warrener.db.queries.shards import SchedulerHeartbeatQueries, ShardLeaseQueries
 from warrener.db.queries.suspensions import SuspensionQueries
 from warrener.db.queries.tasks import TaskDurationQueries, TaskQueries
+from warrener.db.queries.uploads import UploadQueries
 from warrener.db.queries.users import ApiTokenQueries, ProjectQueries, UserQueries
 from warrener.db.queries.workers import WorkerQueries
 from warrener.db.tables import scheduling, targets
@@ -65,7 +66,7 @@ class Transaction:
         self.pools = PoolQueries(connection)
         self.workers = WorkerQueries(connection)
         self.runs = RunQueries(connection)
-        self.packages = CodePackageQueries(connection)
+        self.uploads = UploadQueries(connection)
         self.tasks = TaskQueries(connection)
         self.graphs = RunGraphQueries(connection)
         self.maps = MapTaskQueries(connection)

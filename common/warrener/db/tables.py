@@ -57,7 +57,7 @@ from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
-from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
+from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, UploadRow, WorkflowDefinitionRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
@@ -320,22 +320,17 @@ workflows = _build_table(
     _build_partial_index("workflows_package", text("package IS NOT NULL"), "package"),
 )
 
-packages = Table(
-    "packages",
-    metadata,
-    Column("digest", Text, primary_key=True),
-    Column("project", Text, primary_key=True),
-    Column("key", Text, nullable=False),
-    Column("chunks", Text),  # The chunk digests in order, as a JSON array. NULL until the upload is complete.
-    Column("offered_at", TimestampColumnType, nullable=False),
+uploads = _build_table(
+    "uploads", UploadRow, ["digest", "project"], Index("uploads_used_at", "used_at"), int_type=BigInteger
 )
 
-package_chunks = Table(
-    "package_chunks",
+upload_chunks = Table(
+    "upload_chunks",
     metadata,
-    Column("package", Text, primary_key=True),
     Column("project", Text, primary_key=True),
     Column("digest", Text, primary_key=True),
+    Column("start", BigInteger, primary_key=True, autoincrement=False),
+    Column("checksum", BigInteger, nullable=False),
     Column("content", LargeBinary, nullable=False),
 )
 

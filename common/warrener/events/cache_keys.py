@@ -168,7 +168,7 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
         if name not in _IGNORED_FIELDS:
             part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})
             part[name] = _get_relevant_value(name, value)
-    if "function" in body:
+    if "function" in body or ("items" in body and "code" in body):  # A stage task may copy any uploaded file.
         parts["code"] = body.get("fingerprint") or body.get("code")
     if _RESOURCE_ENV_VAR_PATTERN.search(json.dumps(parts)):
         parts["resources"] = body.get("resources")

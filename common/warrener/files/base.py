@@ -12,9 +12,12 @@ from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.files.directory_store import DirectoryStore, StoredContent
-from warrener.files.manifest import Entry
+from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, WorkspacePlan
 from warrener.fs.site_layout import SiteLayout
+
+MAX_SCRIPT_BYTES = 1024 * 1024
+"""A larger file is not searched for the names of other files."""
 
 WaitReporter = Callable[[str], None]
 """Receives a message for users about what an attempt is waiting for."""
@@ -45,6 +48,18 @@ class MissingContentError(TaskFailedError):
     def __init__(self, name: str, tasks: Collection[int]) -> None:
         super().__init__(FailureCause.MISSING, name or "an upstream output")
         self.tasks = sorted(tasks)
+
+
+class UploadedFiles(NamedTuple):
+    """The files that a client has uploaded for a workflow's tasks.
+
+    Attributes:
+        manifest: The files, and the directories that have been uploaded completely.
+        scripts_dir: A directory that has those of them that are scripts or Python modules.
+    """
+
+    manifest: Manifest
+    scripts_dir: Path
 
 
 class ContentStore(Protocol):

@@ -57,4 +57,4 @@ async def open_site_files(settings: Settings, site: SiteLayout) -> AsyncIterator
         return None if (storage := get_storage(name)) is None else storage.get_store(project)
 
     async with open_other_sites(settings) as sites, AsyncExitStack() as stack:
-        yield SiteFiles(site, open_store, get_storage(settings.run_storage), sites)
+        yield SiteFiles(site, open_store, get_storage(settings.run_storage), sites, settings.gateway_url)

@@ -17,6 +17,10 @@ from typing import Literal, NamedTuple
 KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
 """The form of the keys under which stores keep content: its SHA-256 digest, and the `tag` of a temporary output."""
 NO_TASK = -1
+UPLOAD_STORE = "upload"
+"""The `store` of the files that a client has uploaded with a workflow."""
+FUNCTIONS_DIR = ".warrener/functions"
+"""The directory of an upload that has the modules of a Python workflow, by their import names."""
 
 _MAX_MERGED_ENTRIES = 100
 _MAX_MODE = 0o777
@@ -147,6 +151,10 @@ class Manifest:
         for path in takewhile(lambda path: path.startswith(prefix), following):
             if is_selected(path, pattern):
                 yield self.entries[path]
+
+    def match(self, pattern: str) -> list[str]:
+        """Return the paths that match a path or pattern themselves. `.` stands for those at the top level."""
+        return [entry.path for entry in self.select(pattern) if entry.path.count("/") == pattern.count("/")]
 
 
 def parse_entry(fields: Sequence[object]) -> Entry:

@@ -13,33 +13,48 @@ from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cachetools import LRUCache
+
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
 from warrener.files.base import (
+    MAX_SCRIPT_BYTES,
     ContentStore,
     MissingContentError,
     ProgressReporter,
     Storage,
+    UploadedFiles,
     WaitReporter,
     ignore_wait,
     wait_reporter,
 )
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
-from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, overlay
+from warrener.files.manifest import (
+    FUNCTIONS_DIR,
+    NO_TASK,
+    UPLOAD_STORE,
+    Entry,
+    FileView,
+    Manifest,
+    is_selected,
+    overlay,
+)
 from warrener.files.relay import open_relayed_store
+from warrener.files.uploads import UploadStore, list_scripts, place_files
 from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.messages.dispatches import Dispatch, RunSite
+from warrener.messages.dispatches import Dispatch, RunSite, UploadDownloadLink
 from warrener.messages.files import FilesRequest, Layer
 
 if TYPE_CHECKING:
     from warrener.targets.provider import OtherSites
 
 _MAX_CACHED_ENTRIES = 500_000
+_MAX_CACHED_UPLOADS = 16
 _MIN_REPORTED_BYTES = 1024 * 1024
 
 
@@ -94,6 +109,7 @@ class SiteFiles:
             site's job hosts need no such function.
         storage: Where runs keep their files, unless that is the site's directory.
         other_sites: The sites whose runs may have jobs on this worker.
+        gateway: The URL from which uploaded files are downloaded.
     """
 
     def __init__(
@@ -102,9 +118,12 @@ class SiteFiles:
         open_store: Callable[[str, str], ContentStore | None] = lambda *_: None,
         storage: Storage | None = None,
         other_sites: OtherSites | None = None,
+        gateway: str = "",
     ) -> None:
         self.site, self._open_store, self.storage = site, open_store, storage
-        self.other_sites = other_sites
+        self.other_sites, self.gateway = other_sites, gateway
+        self.uploads = LRUCache[tuple[str, str], tuple[Manifest, list[Entry]]](_MAX_CACHED_UPLOADS)
+        """The source files of recent uploads, and the scripts among them, by project and digest."""
         self.manifests: dict[tuple[str, str], Manifest] = {}
         """The manifests that were read recently, by project and digest."""
         self.cached_entries = 0
@@ -114,9 +133,16 @@ class SiteFiles:
         return self._open_store(project, name) or open_relayed_store(self.site, project, name)
 
     def open(
-        self, project: str, report_wait: WaitReporter = ignore_wait, *, run_site: RunSite | None = None
+        self,
+        project: str,
+        report_wait: WaitReporter = ignore_wait,
+        *,
+        run_site: RunSite | None = None,
+        upload_link: UploadDownloadLink | None = None,
     ) -> RunFiles:
         """Return the files of a project's runs. `run_site` is the site of a run, if that is not the worker's.
+
+        `upload_link` gives access to the files that were uploaded with its workflow.
 
         Raises:
             TaskFailedError: If this worker cannot reach the run's home store.
@@ -124,7 +150,7 @@ class SiteFiles:
         wait_reporter.set(report_wait)
         if self.storage or run_site is None:
             home = self.storage.get_store(project) if self.storage else None
-            return RunFiles(self, project, home, report_wait)
+            return RunFiles(self, project, home, report_wait, upload_link=upload_link)
         if self.other_sites is None or (home := self.other_sites.open_store(project, run_site)) is None:
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -132,7 +158,7 @@ class SiteFiles:
                 f"site, set WARRENER_OTHER_SITES={run_site.name}=ssh://HOST/DIRECTORY on the worker, "
                 "where DIRECTORY is that site's WARRENER_SITE_ROOT",
             )
-        return RunFiles(self, project, home, report_wait, run_site)
+        return RunFiles(self, project, home, report_wait, run_site, upload_link=upload_link)
 
 
 class RunFiles:
@@ -141,6 +167,7 @@ class RunFiles:
     Attributes:
         local: The project's store in the directory of the worker's site.
         has_home: Whether the run's home store is another one.
+        uploads: The project's uploads, behind the gateway.
     """
 
     def __init__(
@@ -150,8 +177,12 @@ class RunFiles:
         home: ContentStore | None,
         report_wait: WaitReporter,
         run_site: RunSite | None = None,
+        *,
+        upload_link: UploadDownloadLink | None = None,
     ) -> None:
         self._run_site, self.has_home = run_site, home is not None
+        self.uploads = UploadStore(site.gateway, upload_link, report_wait)
+        self._loaded_uploads: dict[str, UploadedFiles] = {}
         self._site, self._project, self._home, self._report_wait = site, project, home, report_wait
         self.local = open_store(site.site, project)
 
@@ -186,6 +217,41 @@ class RunFiles:
             cache.update({(self._project, digest): manifest for digest, manifest in new.items()})
             self._site.cached_entries += sum(map(len, new.values()))
         return found | new
+
+    async def load_upload(self, digest: str | None) -> UploadedFiles | None:
+        """Return the source files of a workflow's upload, if there are any. Only the small ones are downloaded."""
+        if digest is None:
+            return None
+        if digest not in self._loaded_uploads:
+            if (known := self._site.uploads.get((self._project, digest))) is None:
+                sources = Manifest(e for e in await self._list_upload(digest) if not is_selected(e.path, FUNCTIONS_DIR))
+                await self.fetch(small := [e for e in _list_files(sources) if e.size_bytes <= MAX_SCRIPT_BYTES])
+                known = sources, await run_in_thread(list_scripts, small, self.local)
+                self._site.uploads[self._project, digest] = known
+            directory = self._site.site.get_code_dir(self._project, digest).absolute() / ".warrener"
+            await self._place(known[1], directory)
+            self._loaded_uploads[digest] = UploadedFiles(known[0], directory)
+        return self._loaded_uploads[digest] if self._loaded_uploads[digest].manifest else None
+
+    async def install_functions(self, digest: str) -> None:
+        """Place the modules of a Python workflow, or else all files of an upload, in the site's `get_code_dir`."""
+        files, prefix = _list_files(await self._list_upload(digest)), f"{FUNCTIONS_DIR}/"
+        modules = [file._replace(path=file.path.removeprefix(prefix)) for file in files if file.path.startswith(prefix)]
+        await self._place(modules or files, self._site.site.get_code_dir(self._project, digest))
+
+    async def _list_upload(self, digest: str) -> list[Entry]:
+        for _ in range(2):  # A damaged manifest is deleted when it is read.
+            await self.fetch([Entry(f"the manifest {digest[:12]}", "file", digest=digest, store=UPLOAD_STORE)])
+            if (manifest := (await self.load_manifests([digest])).get(digest)) is not None:
+                return [entry._replace(store=UPLOAD_STORE) for entry in manifest]
+        raise OSError(f"the manifest {digest[:12]} keeps disappearing from the store")
+
+    async def _place(self, files: Sequence[Entry], directory: Path) -> None:
+        for _ in range(3):
+            if not (files := await run_in_thread(place_files, files, directory, self.local)):
+                return
+            await self.fetch(files)
+        raise OSError(f"{files[0].path} keeps disappearing from the store")
 
     async def save(self, manifest: Manifest, *, is_durable: bool = True) -> str:
         """Put a manifest into the run's home store, and return its digest. A durable one survives a power failure."""
@@ -238,8 +304,13 @@ class RunFiles:
         """
         files = [entry for entry in _list_files(entries) if not entry.source]
         absent = await run_in_thread(self.local.find_missing, {entry.key for entry in files}) if files else set()
-        missing: list[Entry] = []
-        for store, group in self._group_by_store(entry for entry in files if entry.key in absent):
+        files, missing = [entry for entry in files if entry.key in absent], list[Entry]()
+        if uploaded := {entry.key: entry for entry in files if entry.store == UPLOAD_STORE}:
+            on_progress = self._track("downloading files", [*uploaded.values()])
+            for key in await self.uploads.get(uploaded, self.local, on_progress):
+                message = f"the gateway no longer has {uploaded[key].path}; submit the workflow again to upload it"
+                raise TaskFailedError(FailureCause.STAGE, message)
+        for store, group in self._group_by_store(entry for entry in files if entry.key not in uploaded):
             keys = absent if store is None else await self._download(store, group)
             missing += (entry for entry in group if entry.key in keys)
         if missing:
@@ -280,6 +351,9 @@ class RunFiles:
         damaged = await run_in_thread(lambda: [entry for entry in _list_files(entries) if not is_intact(entry)])
         if sources := [entry for entry in damaged if entry.source]:
             raise DigestMismatchError(f"{sources[0].path} changed while it was copied")
+        await self.fetch(uploaded := [entry for entry in damaged if entry.store == UPLOAD_STORE])
+        if uploaded:
+            raise DigestMismatchError(f"the stored copy of {uploaded[0].path} was damaged")
         if damaged:
             raise MissingContentError(damaged[0].path, {entry.task for entry in damaged})
 

@@ -6,7 +6,6 @@ confined_reader.py  reading workflow files that refer to each other, without lea
 tree_removal.py     measuring and removing directory trees whose content is controlled by jobs
 cleanup_policy.py   the rules that select what a site cleanup removes
 cache_eviction.py   eviction for content-addressed file caches
-code_package.py     archives of user code, built from a directory or a git repository
 secrets.py          reading secrets from files
 threads.py          running blocking file operations in threads, safely under cancellation
 """

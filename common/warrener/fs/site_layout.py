@@ -3,7 +3,7 @@
 <root>/runs/<run>/                    the run directory, with staged files and results; jobs run here
 <root>/runs/<project>/<run>/          the run directory in projects other than `default`
 <root>/store/<project>/               the contents of files, by digest; see `warrener.files`
-<root>/code/<project>/<digest>/       an unpacked code package
+<root>/code/<project>/<digest>/       the Python modules and scripts of an upload
 <root>/envs/<digest>/                 environments, which are read-only once built
 <root>/env-links/<key>                a symlink to the environment for a spec; workers advertise these keys
 <root>/attempts/<run>-<n>-<attempt>/  the target's records of a job; the job is not given this path
@@ -17,7 +17,6 @@
 <root>/digests/<inode>-<size>         the remembered digest of a large file
 <root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
 <root>/inputs/<sha256>.<project>      the cache of staged files, shared between the runs of a project
-<root>/packages/<sha256>              the cache of code packages, shared between runs
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
 <root>/remote/<store>/                the requests for the files on a job host; see `warrener.files.relay`
 <root>/remote-runs/<target>           the runs on a target or in storage that cleanup has recognized as its own
@@ -116,10 +115,6 @@ class SiteLayout:
     @property
     def digests_dir(self) -> Path:
         return self.root / "digests"
-
-    @property
-    def packages_dir(self) -> Path:
-        return self.root / "packages"
 
     @property
     def environments_dir(self) -> Path:

@@ -15,6 +15,7 @@ from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
     MAX_REPLY_ITEMS,
     AttemptScopedModel,
+    DigestText,
     InstanceIdText,
     MessageBody,
     MessageModel,
@@ -39,17 +40,17 @@ class RunSite(MessageModel):
     """How long the site may be unreachable before the attempt counts as lost. `None` means to wait indefinitely."""
 
 
-class CodePackageDownloadLink(MessageModel):
-    """The parameters of the signed URL from which a worker downloads a job's code package.
+class UploadDownloadLink(MessageModel):
+    """The parameters of the signed URL from which a worker downloads the uploaded files of a workflow.
 
-    Any gateway serves `GET /api/v1/code-packages/DIGEST/chunks/N?until_s=…&signature=…`.
+    Any gateway serves `GET /api/v1/uploads/manifests/MANIFEST/chunks?content=…&until_s=…&signature=…`.
     """
 
-    chunks: int = Field(ge=1, le=1_000)
+    manifest: DigestText
     until_s: int = Field(ge=0, le=2**53)
     signature: Token
     run_signature: Token | None = None
-    """The signature for `…/DIGEST/run-values`, if a function's arguments refer to outputs or parameters by name."""
+    """The signature for `…/MANIFEST/run-values`, if a function's arguments refer to outputs or parameters by name."""
 
 
 class Dispatch(AttemptScopedModel):
@@ -92,8 +93,8 @@ class Dispatch(AttemptScopedModel):
     """Whether the job's result will be stored in the result cache."""
     has_auto_memory: bool = False
     """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
-    code_address: CodePackageDownloadLink | None = None
-    """The download address for a job with `code`, if the database contains that code package."""
+    code_address: UploadDownloadLink | None = None
+    """The download address for a task with `code`, if the database contains that manifest."""
     traceparent: str | None = Field(default=None, pattern=r"^00-[0-9a-f]{32}-[0-9a-f]{16}-0[01]$")
     """The W3C trace context of the attempt's span. Only jobs have it, and only if the scheduler exports traces."""
     run_site: RunSite | None = None

@@ -9,7 +9,7 @@ from pydantic import Field, StringConstraints
 from warrener.core.field_types import LongString, MessageText
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, MessageBody, MessageModel, ProjectText, RunIdText
-from warrener.messages.dispatches import CodePackageDownloadLink
+from warrener.messages.dispatches import UploadDownloadLink
 from warrener.messages.files import MAX_LAYERS, InputDigests, InputQuery, Layer
 
 PAGE_BYTES = 512 * 1024
@@ -54,7 +54,7 @@ class RunFileRequest(MessageBody):
     queries: list[InputQuery] = Field(default=[])
     glob: dict[str, Json] | None = None
     """A `GlobListingSpec`."""
-    code_address: CodePackageDownloadLink | None = None
+    code_address: UploadDownloadLink | None = None
 
 
 class DirectoryEntry(MessageModel):

@@ -7,7 +7,7 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
-from warrener.files.base import WaitReporter
+from warrener.files.base import UploadedFiles, WaitReporter
 from warrener.files.manifest import FileView
 from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import ObjectStoreTransfer
@@ -22,7 +22,7 @@ class UnusableNameError(TaskFailedError):
 
 
 def list_glob_items(
-    spec: GlobListingSpec, upstream: FileView | None, access: LocalAccess, code_dir: Path | None = None
+    spec: GlobListingSpec, upstream: FileView | None, access: LocalAccess, upload: UploadedFiles | None = None
 ) -> dict[str, Json]:
     """Return the items of a glob by path, sorted by path. This blocks on disk I/O.
 
@@ -30,7 +30,7 @@ def list_glob_items(
         spec: The glob, with its templates rendered.
         upstream: The outputs of the upstream tasks, or None to list only the files that exist before the run.
         access: The paths that this host may read.
-        code_dir: The directory with the workflow's code package, if the glob has one.
+        upload: The files that were uploaded with the workflow.
 
     Raises:
         TaskFailedError: If nothing matches, if a matching name cannot be used as an item, or if this host may not read
@@ -44,9 +44,9 @@ def list_glob_items(
         paths += {"/".join(entry.path.split("/")[:depth]) for entry in upstream.select(pattern)}
         places.append("the outputs of the upstream tasks")
     hint, sources = "", list[str]()
-    if code_dir is not None and not is_external_path(pattern):
-        sources += match_source_paths(code_dir, pattern)
-        places.append("the code package")
+    if upload is not None and not is_external_path(pattern):
+        sources += upload.manifest.match(pattern)
+        places.append("the uploaded files")
     if (base := _get_source_directory(spec, access, is_optional=bool(places or spec.code))) is not None:
         fixed = pattern.partition("*")[0].rpartition("/")[0]
         access.resolve(base / fixed)  # Do not reveal whether a forbidden file exists.
@@ -56,7 +56,7 @@ def list_glob_items(
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
         hint = suggest_path(base, fixed) if fixed and not sources else ""
     paths += (path for path in sources if upstream is None or not upstream.is_replaced(path))
-    return _build_items(spec, paths, f"in {' or in '.join(places) or 'the code package'}{hint}")
+    return _build_items(spec, paths, f"in {' or in '.join(places) or 'the uploaded files'}{hint}")
 
 
 async def list_remote_glob_items(

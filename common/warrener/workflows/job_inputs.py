@@ -1,10 +1,9 @@
 """Resolves the inputs of a job. Staging, the result cache and dry runs all use `InputResolver`, so they agree.
 
 A job's inputs are its declared `inputs`, and the files that its command or its function's arguments name. A job that
-declares no `inputs` and has
-a private directory also gets the outputs of its upstream tasks. A relative path is looked up in those outputs first,
-then in the workflow's code package, and then in the workflow's directory. An absolute path is read in place on the
-job's host. URLs are left to the job worker.
+declares no `inputs` and has a private directory also gets the outputs of its upstream tasks. A relative path is looked
+up in those outputs first, then in the files that were uploaded with the workflow, and then in the workflow's directory.
+An absolute path is read in place on the job's host. URLs are left to the job worker.
 
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows.
 
@@ -25,10 +24,19 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
-from warrener.files.base import AbsoluteInputs
+from warrener.files.base import MAX_SCRIPT_BYTES, AbsoluteInputs, UploadedFiles
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import MIN_LINKED_BYTES
-from warrener.files.manifest import Entry, FileView, PathPatterns, compute_fast_digest, iter_parents, matches_glob
+from warrener.files.manifest import (
+    UPLOAD_STORE,
+    Entry,
+    FileView,
+    Manifest,
+    PathPatterns,
+    compute_fast_digest,
+    iter_parents,
+    matches_glob,
+)
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_file, open_resolved_file, read_regular_file
 from warrener.transfers.local_access import LocalAccess, OtherDirectoryError
@@ -43,8 +51,8 @@ _IGNORED_NAMES = frozenset({".warrener", ".git", "__pycache__"})
 """Directories that change by themselves. They are left out when a directory that contains them is an input."""
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
 _VALUES_DIR = ".values"
+_NOT_UPLOADED = "is not among the uploaded files, which are only those that the workflow named when it was submitted"
 _MAX_SUGGESTIONS = 2_000
-MAX_SCRIPT_BYTES = 1024 * 1024
 MAX_ARGUMENT_FILES = 1_000
 """A larger directory is not an input merely because a function gets its path, as it may be `/scratch`, for example."""
 _OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "npy", "arrow"})
@@ -161,11 +169,14 @@ class InputResolver:
         spec: The job.
         upstream: The outputs of its upstream tasks.
         reader: Reads the source files.
-        code_dir: The directory with the workflow's code package, if it has one.
+        upload: The files that were uploaded with the workflow, unless the job works in the workflow's directory.
     """
 
-    def __init__(self, spec: JobSpec, upstream: FileView, reader: SourceReader, code_dir: Path | None = None) -> None:
-        self._spec, self._upstream, self._reader, self._code_dir = spec, upstream, reader, code_dir
+    def __init__(
+        self, spec: JobSpec, upstream: FileView, reader: SourceReader, upload: UploadedFiles | None = None
+    ) -> None:
+        self._spec, self._upstream, self._reader, self._upload = spec, upstream, reader, upload
+        self._uploaded = Manifest() if upload is None else upload.manifest
         self._found: dict[str, Entry] = {}
         self._ignored: set[str] = set()
         self._named: list[str] = []
@@ -181,9 +192,9 @@ class InputResolver:
             is_misled = isinstance(error, OtherDirectoryError) and any(
                 p.startswith(f"{spec.directory}/") for p in paths
             )
-            if (spec.needs_directory and code_dir is None) or is_misled:
+            if (spec.needs_directory and upload is None) or is_misled:
                 raise
-            self._directory_error = str(error)
+            self._directory_error = _NOT_UPLOADED if spec.code and spec.directory is None else str(error)
 
     def resolve(
         self, *, is_private: bool = True, direct: Collection[int] = (), is_fast: bool = False, missing_ok: bool = False
@@ -243,8 +254,8 @@ class InputResolver:
             return ""
         if any(entry.path == name and entry.kind == "file" for entry in self._upstream.select(name)):
             return "the outputs of an upstream task"
-        if self._code_dir is not None and not is_external_path(name) and os.path.isfile(self._code_dir / name):  # noqa: PTH113
-            return "the code package"
+        if name in self._uploaded.entries and self._uploaded.entries[name].kind == "file":
+            return "the uploaded files"
         if self._directory is None or not os.path.isfile(self._directory / name):  # noqa: PTH113 - never raises
             return ""
         self._reader.access.resolve(self._directory / name)
@@ -290,21 +301,23 @@ class InputResolver:
                 yield entry
 
     def _match_sources(self, name: str) -> list[str]:
-        roots = [self._directory] if is_external_path(name) else [self._code_dir, self._directory]
-        return [*dict.fromkeys(match for root in roots if root for match in match_source_paths(root, name))]
+        in_directory = match_source_paths(self._directory, name) if self._directory else ()
+        return [*dict.fromkeys((*self._uploaded.match(name), *in_directory))]
 
     def _list_sources(self, match: str, pattern: str) -> Iterator[Entry]:
         """Yield the source files at and below a path that a pattern has matched, except where tasks write."""
-        for root in filter(None, (None if is_external_path(match) else self._code_dir, self._directory)):
-            if self._upstream.is_replaced(match) or not os.path.exists(root / match):  # noqa: PTH110 - never raises
+        if self._upstream.is_replaced(match):
+            return
+        entries = [*self._uploaded.select(match)] if match in self._uploaded.entries else []
+        if self._directory is not None and os.path.exists(self._directory / match):  # noqa: PTH110 - never raises
+            entries += self._reader.list_entries(match, self._directory / match)
+        for entry in entries:
+            if entry.path in self._found or self._upstream.is_replaced(entry.path):
                 continue
-            for entry in self._reader.list_entries(match, root / match, root=root if root is self._code_dir else None):
-                if entry.path in self._found or self._upstream.is_replaced(entry.path):
-                    continue
-                if entry.path == pattern or entry.path not in self._upstream_outputs:
-                    yield entry
-                elif entry.kind == "file":
-                    self._ignored.add(entry.path)
+            if entry.path == pattern or entry.path not in self._upstream_outputs:
+                yield entry
+            elif entry.kind == "file":
+                self._ignored.add(entry.path)
 
     def _add_named(self, words: Sequence[CommandWord]) -> set[CommandWord]:
         """Add the files that words name, and those that the scripts among them use in turn. Return all these words."""
@@ -314,7 +327,7 @@ class InputResolver:
         while pending:
             word = pending.pop()
             for script in self._add_word(word) if word.use == "read" else ():
-                if script.source and script.path not in scanned:
+                if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
                     more = [word for word in dict.fromkeys(self._scan_script(script)) if word not in seen]
                     seen.update(more)
@@ -369,7 +382,8 @@ class InputResolver:
         is_result = results_dir and PathPatterns([results_dir]).overlaps(path)
         if is_result or self._written.overlaps(path) or self._produced.overlaps(path) or self._add_virtual_env(match):
             return []
-        if not any(root and os.path.isdir(root / match) for root in (self._code_dir, self._directory)):  # noqa: PTH112
+        is_directory = match in self._uploaded.entries and self._uploaded.entries[match].kind == "directory"
+        if not (is_directory or (self._directory and os.path.isdir(self._directory / match))):  # noqa: PTH112
             return self._add(self._list_sources(match, word.text))
         if not word.is_fragment and not self._declared.overlaps(match):
             # The command may not mean the directory, so one that is unusable is left out.
@@ -389,7 +403,9 @@ class InputResolver:
 
     def _scan_script(self, script: Entry) -> Iterator[CommandWord]:
         """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
-        name, path = script.path, Path(script.source)
+        base = self._upload.scripts_dir if self._upload and not script.source else self._directory
+        assert base is not None
+        name, path = script.path, Path(script.source or base / script.path)
         if script.kind != "file" or script.size_bytes > MAX_SCRIPT_BYTES:
             return
         with suppress(OSError):
@@ -400,8 +416,6 @@ class InputResolver:
                 text = read_regular_file(path, MAX_SCRIPT_BYTES).decode(errors="replace")
                 yield from list_script_words(text, self._spec.env)
             elif name.endswith(".py") or "python" in first_line:
-                base = self._code_dir if self._code_dir and path.is_relative_to(self._code_dir) else self._directory
-                assert base is not None
                 for module in find_local_imports(base / name, [base]):
                     yield CommandWord(str(module if name.startswith("/") else module.relative_to(base)))
 

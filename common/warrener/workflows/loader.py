@@ -285,7 +285,7 @@ def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, 
         return dict(definition)
     directory = (directory / written).resolve()
     inode = {"directory_inode": directory.stat().st_ino} if directory.is_dir() else {}
-    # With a code package, a file of the same name may come from there instead.
+    # With an upload, a file of the same name may come from there instead.
     sources = [] if definition.get("code") else find_source_paths(definition, directory)[:MAX_SOURCE_PATHS]
     return {**definition, "directory": str(directory), **inode, **({"source_paths": sources} if sources else {})}
 

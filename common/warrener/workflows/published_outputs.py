@@ -3,12 +3,98 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
 
+from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.delivery_record import Publication
-from warrener.files.manifest import Entry, FileView, PathPatterns
+from warrener.files.manifest import Entry, FileView, InvalidManifestError, Manifest, PathPatterns, parse_entry
+from warrener.files.workspace import format_names
+from warrener.sdk.file_access import list_file_versions
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflows.job_inputs import match_source_paths
 from warrener.workflows.spec.task_kinds import StageTaskSpec
+
+RESULT_LIST = ".published.json"
+"""The output of the publish task of a workflow that was uploaded without a directory."""
+
+
+class ResultList(NamedTuple):
+    """What a client needs to publish the results of a run in its own directory.
+
+    Attributes:
+        to: The destination, relative to that directory.
+        run: The run.
+        entries: The results.
+        locations: For the digest of each of them, a path among the run's files that has this content.
+    """
+
+    to: str
+    run: Publication
+    entries: Sequence[Entry]
+    locations: Mapping[str, str]
+
+    def to_bytes(self) -> bytes:
+        entries = [entry[:7] for entry in self.entries]
+        return json.dumps(self._asdict() | {"run": self.run._asdict(), "entries": entries}).encode()
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> ResultList:
+        """Parse the result of `to_bytes`. Raise `InvalidManifestError` if it is malformed or unsafe."""
+        try:
+            fields = json.loads(data)
+            entries = [*Manifest(map(parse_entry, fields["entries"])).validate().entries.values()]
+            locations = {entry.digest: str(fields["locations"][entry.digest]) for entry in entries if entry.digest}
+            return cls(str(fields["to"]), Publication(**fields["run"]), entries, locations)
+        except (ValueError, TypeError, KeyError) as error:
+            raise InvalidManifestError(f"the list of results is malformed: {error}") from error
+
+
+class PublishResult(NamedTuple):
+    """What an attempt or a client has published. All paths are relative to `destination`.
+
+    Attributes:
+        destination: The absolute path or URL of the directory.
+        entries: The results of the run, including those that are `superseded`.
+        changed: The files that have been written.
+        removed: The earlier results that have been removed.
+        backups: The absolute path or URL to which each of the user's files was moved that was in the way.
+        superseded: For each result that was not published, the newer run whose results are there.
+        others: The visible files that `publish` matches at the destination, whoever has written them.
+    """
+
+    destination: str
+    entries: Sequence[Entry]
+    changed: Sequence[str]
+    removed: Sequence[str]
+    backups: dict[str, str]
+    superseded: dict[str, str]
+    others: set[str]
+
+    def list_files(self) -> list[Entry]:
+        """Return the files and links that are at the destination now."""
+        return [entry for entry in self.entries if entry.kind != "directory" and entry.path not in self.superseded]
+
+    def list_leftovers(self) -> list[str]:
+        """Return those of the `others` that are not results of this run."""
+        return [] if self.superseded else sorted(self.others - {entry.path for entry in self.entries})
+
+    def list_warnings(self) -> list[str]:
+        """Return what the summary of the run must say."""
+        warnings = []
+        if self.backups:
+            places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in self.backups.items()}
+            names = format_names([*self.backups])
+            warnings.append(f"moved your version of {names} to {format_names([*places])}")
+        if self.superseded:
+            warnings.append(
+                f"did not publish {format_names([*self.superseded])}, because the newer run "
+                f"{next(iter(self.superseded.values()))} has published there; start a new run to replace its results"
+            )
+        return warnings
 
 
 def describe_publication(spec: StageTaskSpec, workflow: str, run: str) -> Publication:
@@ -32,3 +118,14 @@ def select_published(outputs: FileView, patterns: Sequence[str], *, has_links: b
     """
     published = PathPatterns(patterns if has_links else ())
     return sorted({entry.path: entry for each in patterns for entry in outputs.resolve_links(each, published)}.values())
+
+
+def list_matches(directory: Path, patterns: Sequence[str], access: LocalAccess) -> set[str]:
+    """Return the visible files that the patterns of `publish` match in a directory."""
+    found: set[str] = set()
+    for name in (name for pattern in patterns for name in match_source_paths(directory, pattern)):
+        with suppress(TaskFailedError):
+            path = access.resolve(directory / name)
+            below = (f"{name}/{child}" for child in list_file_versions(str(path)) if "/." not in f"/{child}")
+            found.update(below if path.is_dir() and not (directory / name).is_symlink() else [name])
+    return found

@@ -25,8 +25,7 @@ from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, is_u
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.files.manifest import FileView, has_overlap
-from warrener.fs.code_package import CodePackage, list_package_files
+from warrener.files.manifest import Entry, FileView, has_overlap
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.workflows.command_words import CommandWord
 from warrener.workflows.glob_items import UnusableNameError, list_glob_items
@@ -52,7 +51,13 @@ _MAX_SUB_WORKFLOW_CALLS = 100
 
 
 def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]) -> list[Path]:
-    """Return the local files that a run would read, as far as they are known before the run.
+    """Return the absolute paths of the files among `list_sources`, sorted and without duplicates."""
+    entries = list_sources(definition, params)
+    return sorted({Path(definition.directory or "/", entry.path) for entry in entries if entry.kind == "file"})
+
+
+def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> list[Entry]:
+    """Return the local files and directories that a run would read, as far as they are known before the run.
 
     These are the declared inputs that no task produces, the files that commands name, the matches of globs in
     `for_each`, and the files that stage tasks copy from `file:` URLs, also in sub-workflows. If a part of a path
@@ -60,12 +65,12 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
 
     Args:
         definition: The workflow.
-        params: The parameters of the run.
+        params: The parameters of the run, or None if they are not known.
 
     Returns:
-        Absolute paths, sorted and without duplicates. A directory is represented by the files in it.
+        Entries without digests, whose paths are absolute or relative as in the workflow.
     """
-    found: set[Path] = set()
+    found, reader = dict[str, Entry](), SourceReader(_OWN_FILES, None)
     for run in _iter_runs(definition, params):
         directory = Path(definition.directory or "/")
         patterns = {*run.iter_copied_and_listed_paths()}
@@ -76,21 +81,16 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
                     rendered = run.render(job, item)
                     is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
                     spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
-                    inputs = InputResolver(spec, FileView(), SourceReader(_OWN_FILES, None)).resolve(missing_ok=True)
-                    patterns.update(
-                        (
-                            *inputs.absolute.declared,
-                            *(filter(os.path.isfile, inputs.absolute.named) if CACHED_ENV_VAR in spec.env else ()),
-                        )
-                    )
-                    found.update(
-                        Path(spec.directory or "/", file.path) for file in inputs.entries if file.kind == "file"
-                    )
+                    inputs = InputResolver(spec, FileView(), reader).resolve(missing_ok=True)
+                    patterns.update(inputs.absolute.declared)
+                    patterns.update(filter(os.path.isfile, inputs.absolute.named) if CACHED_ENV_VAR in spec.env else ())
+                    found.update((entry.path, entry) for entry in inputs.entries)
             patterns.update(run.iter_open_paths(job) if is_open else ())
         for pattern in (pattern for pattern in patterns if definition.directory or pattern.startswith("/")):
-            for path in (directory / name for name in match_source_paths(directory, pattern)):
-                found.update(filter(Path.is_file, path.rglob("*") if path.is_dir() else [path]))
-    return sorted(found)
+            for name in match_source_paths(directory, pattern):
+                with suppress(TaskFailedError, OSError):
+                    found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name))
+    return [*found.values()]
 
 
 def list_source_urls(definition: WorkflowDefinition, params: Mapping[str, Json]) -> list[str]:
@@ -121,9 +121,10 @@ def _is_object(url: str) -> bool:
 def find_missing_inputs(
     definition: WorkflowDefinition,
     params: Mapping[str, Json] | None,
-    code: CodePackage | None = None,
+    uploaded: Collection[str] = (),
     *,
     is_remote: bool = False,
+    has_gateway: bool = False,
 ) -> list[ValidationProblem]:
     """Return a problem for each input that does not exist, and that nothing in the run may still create.
 
@@ -132,8 +133,9 @@ def find_missing_inputs(
     Args:
         definition: The workflow.
         params: The parameters of the run, or None to check only the paths that do not depend on any.
-        code: The workflow's code package.
+        uploaded: The paths of the files that are uploaded with the workflow.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
+        has_gateway: Whether the run goes to a shared server, whose workers may have such paths too.
     """
     if is_remote and (misplaced := [*islice(_find_jobs_in_project(definition), MAX_PROBLEMS)]):
         return misplaced
@@ -144,10 +146,9 @@ def find_missing_inputs(
     is_large = definition.total_task_count > _MAX_ALWAYS_PLANNED_TASKS
     if is_large and not has_maps and not any(task.spec.get("inputs") for task in tasks):
         return []  # Planning a large workflow takes seconds.
-    code_files = [] if code is None else [file.name for file in list_package_files(code.content)]
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
     for run in _iter_runs(definition, params):
-        for problem in run.find_missing_inputs(code_files, is_remote=is_remote):
+        for problem in run.find_missing_inputs(uploaded, is_remote=is_remote or has_gateway):
             problems.setdefault((problem.path, problem.message), problem)
             if len(problems) > MAX_PROBLEMS:
                 return list(problems.values())
@@ -222,14 +223,16 @@ def find_uses_without_directory(definition: WorkflowDefinition) -> list[Validati
 def _describe_directory_use(task: TaskPlan) -> str:
     if task.spec.get("needs_directory"):
         return "the job reads files from the workflow's directory"
+    if task.spec.get("workdir") == "project":
+        return "the job has `workdir: project`"
     if task.kind is not TaskKind.STAGE:
         return ""
     if "publish" in task.spec:
         to = task.spec["publish"].get("to", "results")
-        return (
-            "" if to.startswith(("/", TEMPLATE_OPEN)) or is_url(to) else f"{to} is relative to the workflow's directory"
-        )
-    locations = (item.get(side) for item in task.spec["items"] if isinstance(item, dict) for side in ("from", "to"))
+        is_elsewhere = to.startswith(("/", TEMPLATE_OPEN)) or is_url(to) or "code" in task.spec
+        return "" if is_elsewhere else f"{to} is relative to the workflow's directory"
+    sides = ("to",) if "code" in task.spec else ("from", "to")
+    locations = (item.get(side) for item in task.spec["items"] if isinstance(item, dict) for side in sides)
     for url in (str(location) for location in locations):
         if url.startswith("file:") and not url.startswith(("file:/", f"file:{TEMPLATE_OPEN}")):
             return f"{url[:200]} is relative to the workflow's directory"
@@ -338,10 +341,14 @@ class _KnownRun:
         for task in self.templates:
             if (glob := self._get_glob(task.n)) is not None and (glob.directory or not glob.in_run):
                 yield to_star_pattern(glob.pattern)
+            elif glob is None and task.is_unresolved and (fields := task.spec.get("for_each", {}).get("glob")):
+                patterns = (to_star_pattern(to_stars(one)) for one in self._parser.render(fields["pattern"], {}))
+                yield from (pattern for pattern in patterns if fields.get("directory") and pattern.strip("*/"))
             for item in self.list_items(task.n) if task.kind is TaskKind.STAGE else ():
                 transfers = self.render(task, item).get("items", ())
                 urls = (str(transfer.get("from")) for transfer in transfers if isinstance(transfer, dict))
-                yield from (unquote(url[5:].removeprefix("//localhost")) for url in urls if url.startswith("file:"))
+                paths = (unquote(url[5:].removeprefix("//localhost")) for url in urls if url.startswith("file:"))
+                yield from (path for path in map(to_wildcards, paths) if path.strip("*/"))
 
     def iter_open_paths(self, job: TaskPlan) -> Iterator[str]:
         """Yield the patterns for a job's source files, with `*` for each value that is not known before the run."""
@@ -356,7 +363,7 @@ class _KnownRun:
             for text in filter(None, awaited):
                 yield from map(to_stars, self._parser.render(text.removeprefix("file://"), {}))
 
-    def find_missing_inputs(self, code_files: Collection[str], *, is_remote: bool) -> Iterator[ValidationProblem]:
+    def find_missing_inputs(self, uploaded: Collection[str], *, is_remote: bool) -> Iterator[ValidationProblem]:
         """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""
         # The client knows neither the logical time nor the owner, and a sub-workflow may never start.
         if self._planning_problems and not self._prefix:
@@ -383,7 +390,7 @@ class _KnownRun:
                 checked.add(name)
                 matched.add(location)
             elif not (
-                has_overlap(code_files, [name])
+                has_overlap(uploaded, [name])
                 or any(writers[other] != {n} and compare_paths(name, other) for other in index.iter_candidates(name))
                 or (name.startswith("/") and (is_remote or self._may_exist_only_on_workers(name)))
             ):

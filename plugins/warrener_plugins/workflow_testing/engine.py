@@ -37,7 +37,6 @@ from warrener.runtime.service import get_loop_factory
 from warrener.targets.local import LocalTarget, stop_all_jobs
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
-from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.startup import get_site, get_worker_name, run_worker
 from warrener_plugins.workflow_testing.definitions import STUB_APP
 from warrener_plugins.workflow_testing.stubs import StubbingJobExecutor, StubbingStageExecutor, StubCallExecutor, Stubs
@@ -189,9 +188,7 @@ async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
         closing(LocalJobHost(site, access, settings.host)) as host,
     ):
         name = get_worker_name(settings, TaskKind.JOB)
-        files = JobFiles(
-            host, SiteFiles(site), access, CodePackageFetcher(site.packages_dir, settings.gateway_url), urls
-        )
+        files = JobFiles(host, SiteFiles(site, gateway=settings.gateway_url), access, urls)
         executor = StubbingJobExecutor(
             stubs, target, settings.secrets_dir, site=site, worker=name, files=files, inherit_env=True
         )

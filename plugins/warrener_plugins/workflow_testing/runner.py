@@ -20,6 +20,7 @@ from warrener.client.run_summary import summarize_run
 from warrener.client.sync_client import Client
 from warrener.client.tracing.compiler import WorkflowCompiler
 from warrener.client.tracing.errors import is_user_file
+from warrener.client.uploads import Upload, read_directory
 from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, load_workflow_file, split_workflow_name
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
@@ -27,7 +28,6 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX
 from warrener.core.task_states import TaskState
-from warrener.fs.code_package import CodePackage, build_package
 from warrener.fs.site_layout import SiteLayout
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.encoding import VALUES_DIR
@@ -48,7 +48,7 @@ _MAX_LOG_LINES = 1_000_000
 class _Workflow(NamedTuple):
     definition: dict[str, Json]
     params: Mapping[str, Json]
-    package: CodePackage | None = None
+    package: Upload | None = None
     functions: Mapping[str, Callable[..., Any]] = {}
 
 
@@ -82,7 +82,7 @@ class WorkflowTestRunner:
                     (path := settings.secrets_dir / name).touch(0o600)
                     path.write_text(secret)
                 if loaded.package is not None:
-                    client.upload_package(loaded.package)
+                    client.upload(loaded.package)
                 run = client.submit(definition, loaded.params, logical_time=logical_time)
                 try:
                     has_succeeded = run.wait(timeout).state == RunState.SUCCEEDED
@@ -109,7 +109,7 @@ class WorkflowTestRunner:
         if isinstance(workflow, WorkflowFunction):
             yield self._compile(workflow, params)
             return
-        package = None if code is None else build_package(self._root / code)
+        package = None if code is None else read_directory(self._root / code)
         overrides = {} if package is None else {"code": package.code}
         if isinstance(workflow, Mapping):
             definition = WorkflowDefinition.parse(set_directory({**workflow, **overrides}, self._root))

@@ -225,11 +225,9 @@ class StubbingJobExecutor(JobExecutor):
         alone = replace(assignment, dispatch=dispatch.model_copy(update={"layers": []}))
         await self._files.stage(alone, empty, {}, lambda _: None)
         directory, files = self._files.get_job_dir(dispatch, empty), self._files.open(dispatch)
-        code_dir = self._site.get_code_dir(dispatch.project, spec.code) if spec.code and not spec.function else None
-        if spec.code and code_dir:
-            await self._files.code_fetcher.install(spec.code, dispatch.code_address, lambda _: None, code_dir)
+        upload = await files.load_upload(spec.code)
         upstream, reader = await files.load(dispatch.layers), SourceReader(self._files.access, None)
-        found = await run_in_thread(lambda: InputResolver(spec, upstream, reader, code_dir).resolve(missing_ok=True))
+        found = await run_in_thread(lambda: InputResolver(spec, upstream, reader, upload).resolve(missing_ok=True))
         call = self._call_command_stub if spec.function is None else self._call_function_stub
         output = await call(assignment, spec, await self._check_out(dispatch, found.entries), directory)
         await self._files.collect(assignment, empty, lambda _: None)
@@ -247,6 +245,7 @@ class StubbingJobExecutor(JobExecutor):
             with open_delivery(directory, self._files.open(dispatch).local) as delivery:
                 delivery.place(stored)
 
+        await self._files.open(dispatch).fetch(stored)
         await run_in_thread(place)
         return {entry.path: Path(entry.source or directory / entry.path) for entry in entries if entry.kind == "file"}
 

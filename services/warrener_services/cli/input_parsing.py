@@ -10,17 +10,15 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client.endpoints.code_packages import SubmissionCodeAndValues, prepare_attachments
-from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file, split_workflow_name
+from warrener.client.endpoints.uploads import SubmissionCodeAndValues, prepare_attachments
+from warrener.client.workflow_files import LoadedWorkflow, check_inputs, load_workflow_file, split_workflow_name
 from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import to_utc
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.loader import load_workflow, parse_param_text, parse_yaml
-from warrener.workflows.sources import find_missing_inputs
 from warrener.workflows.spec.params import ParamSpec
-from warrener_services.cli.options import open_client
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
@@ -52,31 +50,36 @@ def read_workflow(
     *,
     is_sweep: bool = False,
     is_remote: bool = False,
+    checks_inputs: bool = True,
 ) -> LoadedWorkflow:
     """Load the workflow for a run, with its code and parameters. This needs no server.
 
     Args:
         file: A YAML or Python file, optionally followed by a colon and the workflow's name, or `-` for stdin.
-        code_dir: A directory to package as the jobs' code.
+        code_dir: A directory to upload as the jobs' code.
         env: The name of the set of `values` to use.
         pairs: Parameters as `name=value`.
         params_file: A file with further parameters.
         is_sweep: Whether the workflow is for several runs, which will set further parameters.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
+        checks_inputs: Whether the inputs of a sweep must exist. Those of a linked run may be in the earlier upload.
     """
     read = partial(read_params, pairs=pairs, file=params_file)
     with prepare_attachments(code_dir, env) as attachments:
+        uploaded = attachments.package.paths if attachments.package else ()
+
+        def check(definition: WorkflowDefinition) -> Iterable[ValidationProblem]:
+            return check_inputs(definition, None, uploaded, is_remote=is_remote) if checks_inputs else ()
+
         if file == "-":
-            definition = read_definition(
-                file, lambda d: find_missing_inputs(d, None, attachments.package, is_remote=is_remote), attachments
-            )
+            definition = read_definition(file, check, attachments)
             return LoadedWorkflow(definition, attachments.package, Path.cwd(), read(definition.params))
         path, name = split_workflow_name(file)
         workflow = load_workflow_file(
             path,
             name,
             read_params=None if is_sweep else read,
-            check=lambda definition: find_missing_inputs(definition, None, attachments.package) if is_sweep else (),
+            check=check if is_sweep else lambda _: (),
             overrides=attachments.workflow_fields,
             code=attachments.package,
             is_remote=is_remote,
@@ -84,17 +87,6 @@ def read_workflow(
     if is_sweep:
         workflow = replace(workflow, params=read(workflow.definition.params))
     return replace(workflow, package=attachments.package or workflow.package)
-
-
-def read_and_upload(file: str, directory: Path | None, env: str | None, runs: Sequence[str]) -> WorkflowDefinition:
-    """Load a workflow file with its `values` for `env`, and upload `directory` as code to the projects of `runs`."""
-    with prepare_attachments(directory, env) as attachments:
-        definition = read_definition(file, attachments=attachments)
-    if attachments.package is not None:
-        with open_client() as client:
-            for project in {client.get_status(run, max_tasks=0).project for run in runs}:
-                client.upload_package(attachments.package, project=project)
-    return definition
 
 
 def read_stdin() -> str:

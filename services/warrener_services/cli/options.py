@@ -31,7 +31,9 @@ RunOrTaskArgument = Annotated[
 TaskArgument = Annotated[str | None, typer.Argument(metavar="TASK", help="The task, as an alternative to RUN/TASK.")]
 CodeDirOption = Annotated[
     Path | None,
-    typer.Option("--dir", metavar="DIR", help="Upload this directory's files to the jobs' working directory."),
+    typer.Option(
+        "--dir", metavar="DIR", help="Upload all files of this directory, for jobs that declare or name them."
+    ),
 ]
 EnvOption = Annotated[
     str | None, typer.Option("--env", metavar="NAME", help="Select a set of the workflow's `values`, e.g. prod.")

@@ -22,6 +22,8 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import RunRequest
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.sync_client import Client, Run
+from warrener.client.uploads import Upload
+from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import describe_value, format_name, suggest_name
@@ -174,6 +176,7 @@ class ParameterSweep:
     file: Path
     run: RunRequest
     owner: str | None = None
+    package: Upload | None = None
 
     def submit(self, *, as_json: bool = False) -> None:
         """Validate all rows, then submit their runs.
@@ -186,8 +189,14 @@ class ParameterSweep:
         progress = _SweepProgressPrinter(f"submitted {{:,}} of {rows:,} rows")
         try:
             with Client(on_busy=OverloadRetryPrinter()) as client:
+                definition = client.upload_workflow(
+                    LoadedWorkflow(self.definition, self.package, Path.cwd(), {}),
+                    (row.params for row in self._read_rows()),
+                    project=self.run.project,
+                    on_progress=print_stderr,
+                )
                 for batch in self._build_batches(batch_size):
-                    summary.add(client.submit_many(self.definition.definition, batch, owner=self.owner))
+                    summary.add(client.submit_many(definition, batch, owner=self.owner))
                     progress.report(summary.runs)
         except (WarrenerError, KeyboardInterrupt):
             print_stderr(f"{summary.runs:,} of {rows:,} rows were submitted; repeat the command to submit the rest.")

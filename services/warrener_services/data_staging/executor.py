@@ -17,7 +17,6 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from itertools import islice
-from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
@@ -52,11 +51,12 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.planning.map_items import ReadItemFileSpec
-from warrener.workflows.published_outputs import describe_publication
+from warrener.workflows.published_outputs import PublishResult, describe_publication
+from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.item_readers import list_glob_page, read_file_page
-from warrener_services.data_staging.publishing import BucketPublisher, PublishResult, publish_to_directory
+from warrener_services.data_staging.publishing import BucketPublisher, offer_to_client, publish_to_directory
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 from warrener_services.data_staging.transfers.file import FileUrlTransfer
 from warrener_services.data_staging.transfers.job_host import (
@@ -156,13 +156,12 @@ class StageExecutor:
     Args:
         transfers: The worker's transfers.
         stores: The stores that the worker can reach. The default is that of each attempt's site alone.
-        gateway_url: Where code packages are downloaded from.
     """
 
     kind = TaskKind.STAGE
 
-    def __init__(self, transfers: TransferRegistry, stores: SiteFiles | None = None, gateway_url: str = "") -> None:
-        self._stores, self._gateway_url = stores, gateway_url
+    def __init__(self, transfers: TransferRegistry, stores: SiteFiles | None = None) -> None:
+        self._stores = stores
         self._transfers, self._settings = transfers, transfers.context.settings
         self._http = RestrictedHttpClient(self._settings.stage_hosts)
         self._download_locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
@@ -179,7 +178,12 @@ class StageExecutor:
 
             check_access(await run_in_thread(LocalAccess.from_settings, self._settings))
         dispatch, stores = assignment.dispatch, self._stores or SiteFiles(assignment.site)
-        files = stores.open(dispatch.project, partial(_report_wait, assignment), run_site=dispatch.run_site)
+        files = stores.open(
+            dispatch.project,
+            partial(_report_wait, assignment),
+            run_site=dispatch.run_site,
+            upload_link=dispatch.code_address,
+        )
         run = TaskDirectoryTransfer(assignment, files)
         try:
             if FILES_FIELD in dispatch.body:
@@ -197,8 +201,8 @@ class StageExecutor:
             listing, upstream = assignment.parse_spec(ReadItemFileSpec), await load_upstream()
             if listing.glob is None:
                 return (await read_file_page(listing, upstream, run)).model_dump()
-            code_dir = await self._install_code(listing.glob.code, assignment)
-            page = await list_glob_page(listing, upstream, self._transfers, assignment.site, code_dir, report_wait)
+            upload = await run.files.load_upload(listing.glob.code)
+            page = await list_glob_page(listing, upstream, self._transfers, assignment.site, upload, report_wait)
             return page.model_dump()
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
@@ -216,22 +220,13 @@ class StageExecutor:
             [_describe_file(item, file) for item, files in zip(items, transferred, strict=True) for file in files]
         )
 
-    async def _install_code(self, digest: str | None, assignment: AssignedAttempt) -> Path | None:
-        if digest is None:
-            return None
-        from warrener.worker.code_fetcher import CodePackageFetcher
-
-        site, dispatch = assignment.site, assignment.dispatch
-        fetcher = CodePackageFetcher(site.packages_dir, self._gateway_url)
-        directory = site.get_code_dir(dispatch.project, digest)
-        await fetcher.install(digest, dispatch.code_address, partial(_report_wait, assignment), directory)
-        return directory
-
     async def _publish(
         self, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer, assignment: AssignedAttempt
     ) -> Json:
         assert spec.publish is not None
         to, publication = spec.publish.to, describe_publication(spec, assignment.dispatch.workflow, assignment.ref.run)
+        if spec.code is not None and not to.startswith("/") and not is_url(to):
+            return await offer_to_client(to, publication, upstream, run)
         if is_url(to):
             progress = StagingProgressTracker(assignment, 1)
             publisher = BucketPublisher(to, self._transfers.get_object_store(to), run)
@@ -248,6 +243,14 @@ class StageExecutor:
     ) -> _StageItemTransfer:
         writer = _get_transfer(self._transfers, item.to, spec) if has_scheme(item.to) else run
         assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
+        if spec.code is not None and (path := get_relative_file_path(item.source)) is not None:
+            upload = await run.files.load_upload(spec.code)
+            if upload is None or not (names := upload.manifest.match(normalize_path(path))):
+                raise TaskFailedError(FailureCause.STAGE, f"cannot stage {item.source}: it was not uploaded")
+            entries = [entry for name in names for entry in upload.manifest.select(name)]
+            return _StageItemTransfer(
+                item.model_copy(update={"source": path}), await run.check_out(entries, "upload"), writer
+            )
         stores = await run_in_thread(find_host_stores, run, item.source if item.is_incoming else item.to)
         if has_scheme(item.source):
             host_store = stores[0] if stores and item.is_incoming else None
@@ -332,8 +335,7 @@ class StageExecutor:
 
 def _report_published(result: PublishResult, patterns: Sequence[str], assignment: AssignedAttempt) -> Json:
     """Log what has been published, and return the task's output."""
-    files = [entry for entry in result.entries if entry.kind != "directory" and entry.path not in result.superseded]
-    leftovers = [] if result.superseded else sorted(result.others - {entry.path for entry in result.entries})
+    files, leftovers = result.list_files(), result.list_leftovers()
     counts = f"{len(result.changed):,} new, {len(files) - len(result.changed):,} unchanged"
     counts += f", {len(result.removed):,} removed" if result.removed else ""
     lines = [

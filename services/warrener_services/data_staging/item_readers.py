@@ -5,13 +5,12 @@ from __future__ import annotations
 import hashlib
 import os
 from functools import partial
-from pathlib import Path
 
 from warrener.core.backoff import retry_while_unavailable
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.validation_messages import format_name
-from warrener.files.base import MissingContentError, WaitReporter
+from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.manifest import FileView
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
@@ -24,8 +23,8 @@ from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
 
 async def list_glob_page(  # noqa: PLR0917 - the places to search
-    spec: ReadItemFileSpec, upstream: FileView, transfers: TransferRegistry, site: SiteLayout, code_dir: Path | None,
-    report_wait: WaitReporter,
+    spec: ReadItemFileSpec, upstream: FileView, transfers: TransferRegistry, site: SiteLayout,
+    upload: UploadedFiles | None, report_wait: WaitReporter,
 ) -> ItemFilePage:  # fmt: skip
     """List the next items of a glob. Raises `TaskFailedError`."""
     glob = spec.glob
@@ -37,7 +36,7 @@ async def list_glob_page(  # noqa: PLR0917 - the places to search
         else:
             access = LocalAccess.from_settings(transfers.context.settings)
             items = await list_remote_glob_items(glob, site, report_wait) or await run_in_thread(
-                list_glob_items, glob, upstream, access, code_dir
+                list_glob_items, glob, upstream, access, upload
             )
     except OSError as error:
         raise TaskFailedError(FailureCause.ERROR, f"cannot list {glob.pattern}: {error}") from error

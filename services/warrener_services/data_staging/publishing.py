@@ -9,69 +9,32 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
 from warrener.files.delivery import STATE_DIR_NAME, ContentNeededError, open_delivery
 from warrener.files.delivery_record import DeliveryRecord, Publication
 from warrener.files.manifest import Entry, FileView
 from warrener.files.run_files import RunFiles
-from warrener.files.workspace import format_names
 from warrener.fs.threads import run_in_thread
-from warrener.sdk.file_access import list_file_versions
 from warrener.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflows.job_inputs import SourceReader, match_source_paths
-from warrener.workflows.published_outputs import select_published
+from warrener.workflows.job_inputs import SourceReader
+from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches, select_published
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.directory_copy import MAX_CONCURRENT_FILES
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
 _RECORD_NAME = f"{STATE_DIR_NAME}/published.json"
 _bucket_locks = WeakValueDictionary[str, asyncio.Lock]()
-
-
-class PublishResult(NamedTuple):
-    """What an attempt has published. All paths are relative to `destination`.
-
-    Attributes:
-        destination: The absolute path or URL of the directory.
-        entries: The results of the run, including those that are `superseded`.
-        changed: The files that have been written.
-        removed: The earlier results that have been removed.
-        backups: The absolute path or URL to which each of the user's files was moved that was in the way.
-        superseded: For each result that was not published, the newer run whose results are there.
-        others: The visible files that `publish` matches at the destination, whoever has written them.
-    """
-
-    destination: str
-    entries: Sequence[Entry]
-    changed: Sequence[str]
-    removed: Sequence[str]
-    backups: dict[str, str]
-    superseded: dict[str, str]
-    others: set[str]
-
-    def list_warnings(self) -> list[str]:
-        """Return what the summary of the run must say."""
-        warnings = []
-        if self.backups:
-            places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in self.backups.items()}
-            names = format_names([*self.backups])
-            warnings.append(f"moved your version of {names} to {format_names([*places])}")
-        if self.superseded:
-            warnings.append(
-                f"did not publish {format_names([*self.superseded])}, because the newer run "
-                f"{next(iter(self.superseded.values()))} has published there; start a new run to replace its results"
-            )
-        return warnings
 
 
 async def publish_to_directory(
@@ -96,7 +59,7 @@ async def publish_to_directory(
         with open_delivery(destination, files.local, project_dir, access) as delivery:
             delivery.place(entries, run)
         backups = {name: str(path) for name, path in delivery.backups.items()}
-        others = _list_matches(destination, run.patterns, access)
+        others = list_matches(destination, run.patterns, access)
         return PublishResult(
             str(destination), entries, delivery.changed, delivery.removed, backups, delivery.superseded, others
         )
@@ -120,21 +83,29 @@ async def publish_to_directory(
         raise TaskFailedError(FailureCause.STAGE, message) from error
 
 
+async def offer_to_client(to: str, run: Publication, outputs: FileView, task: TaskDirectoryTransfer) -> Json:
+    """Store the list of the results of a workflow whose directory only its client has, and return the task's output."""
+
+    def store() -> list[Entry]:
+        entries = select_published(outputs, run.patterns)
+        keys = {entry.key for entry in entries}
+        files = (entry for entry in outputs.select(".") if entry.digest and entry.key in keys)
+        data = ResultList(to, run, entries, {entry.digest: entry.path for entry in files}).to_bytes()
+        digest = task.files.local.add_bytes(data)
+        task.outputs[RESULT_LIST] = Entry(RESULT_LIST, "file", 0o644, time.time_ns(), len(data), digest)
+        return entries
+
+    entries = await run_in_thread(store)
+    await task.files.fetch(entries)  # A result that is gone must be created again now.
+    await task.commit()
+    return {"result_list": RESULT_LIST}
+
+
 def _read_current(entry: Entry, directory: Path, reader: SourceReader) -> Entry:
     """Return a file as it is now if its task wrote it in the workflow's directory, where others may have changed it."""
     if not entry.is_in_project or entry.kind != "file" or not (directory / entry.path).is_file():
         return entry
     return reader.add_digest(next(reader.list_entries(entry.path, directory / entry.path)))
-
-
-def _list_matches(directory: Path, patterns: Sequence[str], access: LocalAccess) -> set[str]:
-    found: set[str] = set()
-    for name in (name for pattern in patterns for name in match_source_paths(directory, pattern)):
-        with suppress(TaskFailedError):
-            path = access.resolve(directory / name)
-            below = (f"{name}/{child}" for child in list_file_versions(str(path)) if "/." not in f"/{child}")
-            found.update(below if path.is_dir() and not (directory / name).is_symlink() else [name])
-    return found
 
 
 class BucketPublisher:

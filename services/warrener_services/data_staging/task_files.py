@@ -35,14 +35,18 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         self.outputs: dict[str, Entry] = {}
         """The incoming files that are in a store already."""
 
-    async def check_out(self, entries: Sequence[Entry]) -> DirectoryTransfer:
-        """Return a transfer that reads files and directories of the run. Raises `MissingContentError` and `OSError`."""
+    async def check_out(self, entries: Sequence[Entry], origin: str = "run") -> DirectoryTransfer:
+        """Return a transfer that reads files and directories. Raises `MissingContentError` and `OSError`.
+
+        `origin` keeps files with the same paths apart.
+        """
         await self.files.fetch(entries)
+        directory = self._outgoing / origin
 
         def place() -> None:
             for entry in entries:
                 raise_if_cancelled()
-                path = self._outgoing / entry.path
+                path = directory / entry.path
                 (path if entry.kind == "directory" else path.parent).mkdir(0o700, parents=True, exist_ok=True)
                 try:
                     if entry.kind == "file" and not path.exists():
@@ -51,7 +55,7 @@ class TaskDirectoryTransfer(DirectoryTransfer):
                     raise MissingContentError(entry.path, [entry.task]) from None
 
         await run_in_thread(place)
-        return DirectoryTransfer(self._outgoing.parent, self._outgoing)
+        return DirectoryTransfer(self._outgoing.parent, directory)
 
     def add_outputs(self, digests: Iterable[tuple[str, str]]) -> None:
         """Move files that have arrived into the store, given their paths and digests. This blocks on disk I/O."""

@@ -29,6 +29,7 @@ from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
+from warrener.transfers.local_access import LocalAccess
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import FullLogReader, GatewayContext, JobExaminer, LocalServer
@@ -89,6 +90,10 @@ async def run(
                 read_full_log=read_full_log,
                 examine_jobs=examine_jobs,
                 local_server=local_server,
+                local_access=LocalAccess.from_settings(settings)
+                if local_server and settings.has_memory_broker
+                else None,
+                get_upload_quota=lambda: get_effective_settings(settings).upload_quota,
                 metrics=GatewayMetrics(settings.gateway_metrics),
             )
             async with monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store):

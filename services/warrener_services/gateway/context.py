@@ -37,6 +37,7 @@ from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
+from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.planning.run_admission import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
@@ -177,8 +178,11 @@ class GatewayContext:
     """The cached database health. It is kept for 1 s if the database is available, and for 0.1 s if it is not."""
     broker_health: TtlCache[str] = field(default_factory=lambda: TtlCache(lambda _error: 1.0))
     """The cached broker error. Health is cached because any client can request it at any rate."""
-    package_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Ensures that only one code package is validated at a time, because validation loads it into memory."""
+    manifest_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Ensures that only one uploaded manifest is in memory at a time."""
+    get_upload_quota: Callable[[], int] = field(default=lambda: Settings.model_fields["upload_quota"].default)
+    local_access: LocalAccess | None = None
+    """The files that the workers may use, if they run in this process."""
     _targets_cache: TtlCache[ActiveTargetsConfig] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
     _pools: PoolDirectory = field(default_factory=PoolDirectory)
     _known_targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS

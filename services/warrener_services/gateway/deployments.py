@@ -75,7 +75,7 @@ from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submission_admission import (
     admit_submission,
-    check_code_package,
+    check_upload,
     enforce_policies,
     find_unplaceable_tasks,
     validate_submission,
@@ -339,7 +339,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         if problems := [*find_loops(journal.rows, project, definition.name, links)]:
             raise InvalidWorkflowError(problems)
         if not request.dry_run:
-            if problems := check_code_package(journal.tx, [project], stored := build_definition_row(definition, now)):
+            if problems := check_upload(journal.tx, [project], stored := build_definition_row(definition, now)):
                 raise InvalidWorkflowError(problems)
             journal.tx.write(ChangeSet(runs=RunChanges(definitions=[stored])))
             journal.tx.schedules.deploy(version, row.shard)

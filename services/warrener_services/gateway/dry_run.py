@@ -474,7 +474,7 @@ class _RunPredictor:
                 response = await self._dry_run.files.request(
                     self._dry_run.near, task.scheduling_key.task_queue,
                     action="glob", layers=layers, glob={**glob, "pattern": pattern},
-                    code_address=await self._dry_run.files.sign_package(glob.get("code")),
+                    code_address=await self._dry_run.files.sign_upload(glob.get("code")),
                 )  # fmt: skip
             except NoWorkerError:
                 return _predict_unlisted(task, name, _NO_WORKER_REASON)

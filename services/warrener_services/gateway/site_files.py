@@ -17,7 +17,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.fs.threads import run_in_thread
-from warrener.messages.dispatches import CodePackageDownloadLink
+from warrener.messages.dispatches import UploadDownloadLink
 from warrener.messages.files import MAX_LAYERS, InputDigests, InputQuery, Layer
 from warrener.messages.run_files import LAYER_PAGE, RunFileRequest, RunFileResponse
 from warrener.runtime.messaging import request_reply
@@ -29,7 +29,7 @@ _MAX_INLINE_LAYERS = 100
 _MAX_BATCH_QUERIES, _MAX_BATCH_BYTES = 200, 256 * 1024
 _MAX_SILENT_WORKERS = 2
 _MAX_PAGE_ROUNDS = 3
-_PACKAGE_URL_TTL = timedelta(hours=1)
+_UPLOAD_URL_TTL = timedelta(hours=1)
 
 _Sender = Callable[[RunFileRequest], Awaitable[RunFileResponse]]
 
@@ -79,7 +79,7 @@ class SiteFileClient:
         for index, query in enumerate(queries):
             by_code.setdefault(query.job.get("code"), []).append(query.model_copy(update={"n": index}))
         for code, group in by_code.items():
-            address = await self.sign_package(code)
+            address = await self.sign_upload(code)
             for batch in _split(group):
                 while pending := [query for query in batch if query.n not in answers]:
                     response = await self.request(
@@ -92,13 +92,13 @@ class SiteFileClient:
                     answers |= {query.n: found[query.n] for query in pending if query.n in found}
         return [answers[index].model_copy(update={"n": query.n}) for index, query in enumerate(queries)]
 
-    async def sign_package(self, digest: Json) -> CodePackageDownloadLink | None:
-        """Return the link with which a worker can download a code package, if there is one."""
+    async def sign_upload(self, digest: Json) -> UploadDownloadLink | None:
+        """Return the link with which a worker can download a workflow's uploaded files, if it has any."""
         project, gateway = self._project, self._gateway
-        if not digest or (package := await gateway.read(lambda tx: tx.packages.get_complete(project, digest))) is None:
+        if not digest or (row := await gateway.read(lambda tx: tx.uploads.get_manifest(project, digest))) is None:
             return None
-        until_s = int((gateway.clock.now() + _PACKAGE_URL_TTL).timestamp())
-        return CodePackageDownloadLink(chunks=len(package.chunks), until_s=until_s, signature=package.sign(until_s))
+        until_s = int((gateway.clock.now() + _UPLOAD_URL_TTL).timestamp())
+        return UploadDownloadLink(manifest=digest, until_s=until_s, signature=row.sign(until_s))
 
     async def request(
         self, run: RunRow | None, task_queue: str = "", /, *, wait: bool = True, **fields: Any

@@ -77,7 +77,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     violations += warnings if submission.strict else ()
     if submission.definition.package is not None:
         projects = sorted({row.project for row in submission.rows})
-        violations += await gateway.read(lambda tx: check_code_package(tx, projects, submission.definition))
+        violations += await gateway.read(lambda tx: check_upload(tx, projects, submission.definition))
     if recipients := submission.rows[0].recipients:
         warnings += await check_recipients(gateway, recipients, submission.rows[0].owner, submission.rows[0].project)
     maximum = (await gateway.get_admin_files()).scheduling.get_quota(submission.rows[0].owner).max_queued
@@ -138,17 +138,17 @@ async def check_cluster_account(gateway: GatewayContext, owner: str) -> None:
         )
 
 
-def check_code_package(tx: Transaction, projects: Sequence[str], definition: WorkflowDefinitionRow) -> list[str]:
-    """Return an error message for each of the projects to which the workflow's code package has not been uploaded."""
+def check_upload(tx: Transaction, projects: Sequence[str], definition: WorkflowDefinitionRow) -> list[str]:
+    """Return an error message for each of the projects to which the workflow's files have not been uploaded."""
     if definition.package is None:
         return []
     return [
         (
-            f"code: code package {definition.package[:12]} has not been uploaded to the project {project}; "
+            f"code: the manifest {definition.package[:12]} has not been uploaded to the project {project}; "
             "upload it with --dir or Client.prepare"
         )
         for project in projects
-        if tx.packages.get_complete(project, definition.package) is None
+        if tx.uploads.get_manifest(project, definition.package) is None
     ]
 
 

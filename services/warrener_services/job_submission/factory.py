@@ -18,7 +18,6 @@ from warrener.fs.threads import run_in_thread
 from warrener.targets.base import Target
 from warrener.targets.provider import TargetProvider
 from warrener.transfers.local_access import LocalAccess
-from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.startup import get_site
 from warrener.worker.targets import get_served_targets
 from warrener_services.job_submission.executor import JobExecutor
@@ -62,7 +61,6 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
         url_inputs = await stack.enter_async_context(UrlInputFetcher(site, settings))
         host = await stack.enter_async_context(open_remote_host(provider, target, stores))
         host = host or stack.enter_context(closing(LocalJobHost(site, access, settings.host)))
-        code_fetcher = CodePackageFetcher(site.packages_dir, settings.gateway_url)
         environments = None
         if stores.storage is not None:
             from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
@@ -73,7 +71,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             settings.secrets_dir,
             site=site,
             worker=provider.worker,
-            files=JobFiles(host, stores, access, code_fetcher, url_inputs, default_image=provider.default_image),
+            files=JobFiles(host, stores, access, url_inputs, default_image=provider.default_image),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             environments=environments,
             remote_python=settings.target_python,

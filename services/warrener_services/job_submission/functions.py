@@ -128,7 +128,7 @@ class FunctionJobs:
         with translate_os_errors("cannot stage the function's code and arguments"):
             await run_in_thread(_install_sdk, self._site.code_dir)
             if spec.code is not None:
-                await self._files.code_fetcher.install(spec.code, dispatch.code_address, report_wait, code_dirs["code"])
+                await files.install_functions(spec.code)
             try:
                 values = await self._list_values(dispatch, spec, files, report_wait)
             except (SerializationError, InvalidRequestError) as error:
@@ -164,7 +164,7 @@ class FunctionJobs:
         if await run_in_thread(store.find_missing, [digest]):
             query = {name: reference[name] for name in ("task", "parameter") if name in reference}
             path = await run_in_thread(store.get_incoming_path, secrets.token_hex(16))
-            await self._files.code_fetcher.download_run_value(dispatch, query, path, report_wait)
+            await self._files.open(dispatch, report_wait).uploads.download_run_value(dispatch.run, query, path)
             try:
                 await run_in_thread(store.adopt, digest, path)
             except DigestMismatchError:

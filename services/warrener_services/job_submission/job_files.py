@@ -50,7 +50,6 @@ from warrener.messages.run_files import MAX_DRY_RUN_TASKS, RunFileRequest, RunFi
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
-from warrener.worker.code_fetcher import CodePackageFetcher
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader, list_job_words
@@ -105,21 +104,22 @@ class JobFiles:
         host: Where the jobs work.
         stores: The stores that the worker can reach.
         access: The files outside the site that jobs may use.
-        code_fetcher: Installs code packages.
         url_inputs: Downloads the inputs that are URLs.
         default_image: The image of jobs without an environment, if the target runs every job in a container.
     """
 
     def __init__(
-        self, host: JobHost, stores: SiteFiles, access: LocalAccess, code_fetcher: CodePackageFetcher,
+        self, host: JobHost, stores: SiteFiles, access: LocalAccess,
         url_inputs: UrlInputFetcher, *, default_image: str = "",
     ) -> None:  # fmt: skip
-        self.host, self.stores, self.access, self.code_fetcher = host, stores, access, code_fetcher
+        self.host, self.stores, self.access = host, stores, access
         self._url_inputs, self._default_image = url_inputs, default_image
 
     def open(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> RunFiles:
         """Return the files of an attempt's run."""
-        return self.stores.open(dispatch.project, report_wait, run_site=dispatch.run_site)
+        return self.stores.open(
+            dispatch.project, report_wait, run_site=dispatch.run_site, upload_link=dispatch.code_address
+        )
 
     def get_project_dir(self, spec: JobSpec) -> Path | None:
         """Return the workflow's directory if a job works there, or None if it has a private directory. This blocks."""
@@ -193,7 +193,7 @@ class JobFiles:
                 glob,
                 upstream,
                 self.access,
-                await self._install_code(dispatch, glob.code, lambda _: None),
+                await self.open(dispatch).load_upload(glob.code),
             )
         return [*items.values()][: MAX_DRY_RUN_TASKS + 1]
 
@@ -202,14 +202,11 @@ class JobFiles:
         return _Batch(dispatch, files, SourceReader(self.access, files.local.digests), env)
 
     async def _resolve(self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter) -> _Resolved:
-        upstream, code_dir = (
-            await batch.files.load(query.layers),
-            await self._install_code(batch.dispatch, None if spec.function else spec.code, report_wait),
-        )
+        upstream, upload = await batch.files.load(query.layers), await batch.files.load_upload(spec.code)
 
         def resolve() -> tuple[JobInputs, Path | None, dict[str, str], str | None]:
             project_dir, direct = self.get_project_dir(spec), {layer.task for layer in query.layers if layer.is_direct}
-            resolver = InputResolver(spec, upstream, batch.reader, code_dir)
+            resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
             inputs = resolver.resolve(is_private=project_dir is None, direct=direct, is_fast=query.is_fast)
             outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
             return inputs, project_dir, self._list_other_parts(batch, spec, inputs), outputs
@@ -261,13 +258,6 @@ class JobFiles:
             names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
             parts |= {f"the program {name}": digest for name in names if (digest := batch.hash_program(name, path))}
         return parts
-
-    async def _install_code(self, dispatch: Dispatch, code: str | None, report_wait: WaitReporter) -> Path | None:
-        if code is None:
-            return None
-        directory = self.stores.site.get_code_dir(dispatch.project, code)
-        await self.code_fetcher.install(code, dispatch.code_address, report_wait, directory)
-        return directory.resolve()
 
     async def stage(
         self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter,
@@ -422,17 +412,17 @@ class JobFiles:
             return f"the job reported '{full[0]}'; its files are in {self.host.site.root}: {DISK_FULL_ADVICE}"
         if failed.linked and _HARD_LINK_PATTERN.search(error_text):
             return f"the large input {failed.linked[0]} is a hard link; to give the job a copy, set `input_mode: copy`"
-        upstream = FileView()
+        upstream, upload = FileView(), None
         with suppress(OSError, TaskFailedError):
-            upstream = await self.open(dispatch).load(dispatch.layers)
+            files = self.open(dispatch)
+            upstream, upload = await files.load(dispatch.layers), await files.load_upload(spec.code)
 
         def explain() -> str:
             lines = [line for line in error_text.splitlines() if "No such file" in line]
             named = [word.text for word in list_job_words(spec) if word.text.startswith("/")]
             if hint := self._explain_absence([path for path in named if any(f"{path}:" in line for line in lines)]):
                 return hint
-            code_dir = self.stores.site.get_code_dir(dispatch.project, spec.code).resolve() if spec.code else None
-            resolver = InputResolver(spec, upstream, SourceReader(self.access, None), code_dir)
+            resolver = InputResolver(spec, upstream, SourceReader(self.access, None), upload)
             return "" if self.get_project_dir(spec) else resolver.explain_failure(error_text)
 
         with suppress(TaskFailedError):

@@ -34,9 +34,9 @@ from tests.support.terminal import WARRENER
 from tests.support.waiting import wait_until
 from warrener.broker.permissions import BrokerUser, build_definitions, get_pool_permissions
 from warrener.client.async_client import AsyncClient
+from warrener.client.uploads import read_directory
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import DEFAULT_PROJECT
-from warrener.fs.code_package import build_package
 
 DESCRIPTION = "a remote site works over TLS with 150 ms of delay each way, and is cut off twice for a minute"
 MINUTES = 8.0
@@ -58,8 +58,8 @@ class _WanCampaign(SubmittingCampaign):
         """Keep enough runs waiting to fill all slots twice. Their script has to come from the gateway."""
         code.mkdir()
         (code / "job.sh").write_text(_SCRIPT)
-        package = build_package(code)
-        await client.upload_package(package)
+        package = read_directory(code)
+        await client.upload(package)
         tasks = {"work": {"shell": "sh job.sh", "env": {"HISTORY": str(self.history.path)}}}
         while not stop.is_set():
             self.history.poll()

@@ -12,6 +12,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Store
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener.workflows.loader import load_workflow
 
 
 async def advertise(store: Store, *roots: str, kind: TaskKind = TaskKind.JOB) -> None:
@@ -23,7 +24,7 @@ async def advertise(store: Store, *roots: str, kind: TaskKind = TaskKind.JOB) ->
     await store.transact(lambda tx: tx.workers.save([row]))
 
 
-async def test_workflow_is_rejected_only_if_it_needs_directory_that_workers_cannot_use(
+async def test_directory_that_workers_cannot_use_is_uploaded_or_rejected(
     client: AsyncClient, store: Store, tmp_path: Path
 ) -> None:
     (tmp_path / "plot.py").touch()
@@ -34,9 +35,12 @@ async def test_workflow_is_rejected_only_if_it_needs_directory_that_workers_cann
     for request in (client.submit, client.deploy):
         await request(plain)
         with pytest.raises(InvalidRequestError, match=r"may use only /data.*WARRENER_STAGE_ROOTS"):
-            await request(uses)
+            await request(load_workflow(uses).definition)
+        await request(uses)
+    assert (await client.prepare(uses))["code"]["directory"] == str(tmp_path)
     await advertise(store, "/data", str(tmp_path))
     await client.submit(uses)
+    assert "code" not in await client.prepare(uses)
 
 
 async def test_definition_without_directory_is_rejected_if_it_needs_one(client: AsyncClient) -> None:
@@ -47,11 +51,3 @@ async def test_definition_without_directory_is_rejected_if_it_needs_one(client: 
             with pytest.raises(InvalidRequestError, match="the workflow has no directory"):
                 await request(definition)
         await client.submit(definition | {"directory": "/data"})
-
-
-async def test_code_package_is_not_suggested_for_publish(client: AsyncClient, store: Store) -> None:
-    await advertise(store, "/data", kind=TaskKind.STAGE)
-    tasks = {"t": {"shell": "date > o", "outputs": ["o"]}}
-    with pytest.raises(InvalidRequestError, match="runs download") as rejected:
-        await client.submit({"workflow": "w", "directory": "/home/bob", "publish": ["o"], "tasks": tasks})
-    assert "--dir" not in str(rejected.value)

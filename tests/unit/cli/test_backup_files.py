@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from warrener.client.source_trees import IGNORE_FILE
+from warrener.client.uploads import read_directory
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError
-from warrener.fs.code_package import IGNORE_FILE, build_package
 from warrener.messages.signing import read_submit_key
 from warrener_services.cli.backup import verify_backup
 
@@ -40,4 +41,4 @@ def test_an_oversized_key_file_is_rejected(tmp_path: Path) -> None:
 def test_an_oversized_ignore_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / IGNORE_FILE).write_text("x\n" * 40_000)
     with pytest.raises(InvalidRequestError, match="longer than the limit"):
-        build_package(tmp_path)
+        read_directory(tmp_path)

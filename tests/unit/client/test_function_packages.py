@@ -14,7 +14,6 @@ import pytest
 
 from warrener.client.function_packages import FunctionPackage, build_function_package
 from warrener.core.errors import InvalidRequestError
-from warrener.fs.code_package import list_package_files
 
 ETL = """\
 import json, pytest
@@ -86,7 +85,7 @@ def build(module: ModuleType) -> FunctionPackage:
 
 def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
     package = build(load()).package
-    assert {file.name for file in list_package_files(package.content)} == {
+    assert {*package.modules} == {
         ".origins.json", "etl.py", "lazy.py", "space/dynamic.py", "lab/__init__.py", "lab/model.py", "lab/maths.py",
         "lab/templates/report.html",
     }  # fmt: skip
@@ -141,7 +140,7 @@ def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Load
         return fit(x)
 
     built = build_function_package([inner])
-    names = {file.name for file in list_package_files(built.package.content)}
+    names = {*built.package.modules}
     assert {
         built.get_job_fields(inner)["function"].replace(":", "/"),
         "cloudpickle/__init__.py",
@@ -212,8 +211,8 @@ def test_pickled_function_reads_the_environment_of_its_job(monkeypatch: pytest.M
     exec("from os import environ\ndef get_key(): return environ['API_KEY']", cell)
     function = cell["get_key"]
     function.__module__ = None
-    files = list_package_files(build_function_package([function]).package.content)
-    (pickled,) = (bytes(file.content) for file in files if file.name.startswith("__pickled__/"))
+    files = build_function_package([function]).package.modules
+    (pickled,) = (content for name, content in files.items() if name.startswith("__pickled__/"))
     assert b"hunter22" not in pickled
     monkeypatch.setenv("API_KEY", "the worker's")
     assert pickle.loads(pickled.partition(b"\n")[2])[0]() == "the worker's"

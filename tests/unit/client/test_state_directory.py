@@ -161,7 +161,7 @@ async def test_watcher_passes_on_the_port_and_does_not_keep_a_scheduler_alive(
         ("GET", "/runs/last", False, None),
         ("POST", "/runs/results", False, None),
         ("POST", "/deployments", False, None),
-        ("PUT", "/code-packages/abc", False, None),
+        ("PUT", "/uploads/manifests/abc", False, None),
         ("POST", "/dry-runs", False, None),
         ("POST", "/runs/k7f2/rerun", True, ["k7f2"]),
         ("POST", "/runs", True, []),

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from warrener.client.workflow_files import load_workflow_file
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.files.manifest import Entry, FileView, Manifest
+from warrener.files.base import UploadedFiles
+from warrener.files.manifest import UPLOAD_STORE, Entry, FileView, Manifest
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.command_words import CommandWord, list_script_words
 from warrener.workflows.glob_items import list_glob_items
@@ -191,16 +192,15 @@ def test_inputs_cannot_leave_roots_of_fleet(project: Path, name: str) -> None:
     assert failed.value.cause is FailureCause.REJECTED
 
 
-def test_code_package_wins_and_cached_job_gets_only_what_it_uses(project: Path, tmp_path: Path) -> None:
-    (run_dir := tmp_path / "run").mkdir()
+def test_upload_wins_over_the_directory_and_a_job_gets_only_what_it_uses(project: Path, tmp_path: Path) -> None:
+    (scripts := tmp_path / "scripts").mkdir()
     code = {"plot.py": "import helper", "helper.py": "", "other.py": ""}
     for name, text in code.items():
-        (run_dir / name).write_text(text)
-    spec = JobSpec(argv=("python", "plot.py"), outputs=("o",), directory=str(project))
-    assert resolve_inputs(spec, run_dir, LocalAccess(trusts_workflows=True)) == [
-        run_dir / "helper.py",
-        run_dir / "plot.py",
-    ]
+        (scripts / name).write_text(text)
+    upload = UploadedFiles(Manifest(Entry(name, "file", digest="0" * 64, store=UPLOAD_STORE) for name in code), scripts)
+    spec = JobSpec(argv=("python", "plot.py"), directory=str(project))
+    inputs = InputResolver(spec, FileView(), SourceReader(LocalAccess(trusts_workflows=True), None), upload).resolve()
+    assert [(entry.path, entry.store) for entry in inputs.entries] == [("helper.py", "upload"), ("plot.py", "upload")]
 
 
 PRODUCERS = {
@@ -256,13 +256,10 @@ def test_glob_of_produced_files_ignores_left_over_source_files(project: Path, ou
 
 
 def test_glob_matches_outputs_code_and_sources_except_those_that_a_task_removed(project: Path, tmp_path: Path) -> None:
-    (tmp_path / "code/data").mkdir(parents=True)
-    (tmp_path / "code/data/C.fq").touch()
+    upload = UploadedFiles(Manifest([Entry("data/C.fq", "file")]), tmp_path)
     glob = GlobListingSpec(pattern="data/{s}.fq", in_run=True, directory=str(project))
     upstream = FileView([(0, Manifest([Entry("data/A.fq", "removed"), Entry("data/D.fq/part", "file")]))])
-    assert [*list_glob_items(glob, upstream, LocalAccess(trusts_workflows=True), tmp_path / "code").values()] == [
-        *"BCD"
-    ]
+    assert [*list_glob_items(glob, upstream, LocalAccess(trusts_workflows=True), upload).values()] == [*"BCD"]
 
 
 def test_named_file_that_a_concurrent_task_writes_is_not_taken_from_directory(project: Path) -> None:

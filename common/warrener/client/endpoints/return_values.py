@@ -14,7 +14,6 @@ from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.fs.code_package import CodePackage, list_package_files
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest, iter_references, wrap_templates
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView
     from warrener.api.tasks import TaskDetailView
     from warrener.client.connection import GatewayConnection
+    from warrener.client.uploads import Upload
 
 _UNLIMITED = 2**62
 
@@ -44,7 +44,7 @@ class RunReader(Protocol):
 
 
 async def read_run_result(
-    client: RunReader, run: str, definition: Mapping[str, Json], package: CodePackage | None = None
+    client: RunReader, run: str, definition: Mapping[str, Json], package: Upload | None = None
 ) -> Any:
     """Return the Python value that a succeeded run's workflow returns.
 
@@ -56,7 +56,7 @@ async def read_run_result(
         client: A connection to the run's server.
         run: The ID of the run.
         definition: The definition that was submitted. Its field `returns` describes the value.
-        package: The workflow's code package, which is needed if the value includes a large constant.
+        package: The workflow's code, which is needed if the value includes a large constant.
 
     Raises:
         ConflictError: If the run has not succeeded.
@@ -105,7 +105,7 @@ def _render(node: Json, context: Mapping[str, Json]) -> Json:
     return template.render(context, budget) if others or isinstance(first, str) else evaluate(first, context, budget)
 
 
-async def _decode_with_files(client: RunReader, run: str, node: Json, package: CodePackage | None) -> Any:
+async def _decode_with_files(client: RunReader, run: str, node: Json, package: Upload | None) -> Any:
     run_blocking = client._connection.run_blocking  # noqa: SLF001 - this module is part of the client
     directory, kept = Path(tempfile.mkdtemp(prefix="warrener-result-")), set[str]()
     try:
@@ -140,11 +140,11 @@ async def _locate_values(client: RunReader, run: str, node: Json) -> Path | None
     return None
 
 
-def _extract_constants(package: CodePackage | None, directory: Path) -> None:
-    for file in list_package_files(package.content) if package else ():
-        if file.name.startswith(f"{VALUES_DIR}/"):
-            (path := directory / file.name.removeprefix(f"{VALUES_DIR}/")).parent.mkdir()
-            path.write_bytes(file.content)
+def _extract_constants(package: Upload | None, directory: Path) -> None:
+    for name, content in package.modules.items() if package else ():
+        if name.startswith(f"{VALUES_DIR}/"):
+            (path := directory / name.removeprefix(f"{VALUES_DIR}/")).parent.mkdir()
+            path.write_bytes(content)
 
 
 def _remove_values(directory: Path, kept: set[str]) -> None:

@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
@@ -35,9 +36,9 @@ from warrener.api.tasks import (
 )
 from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.base import warn_of_undeliverable
-from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.run_queries import RunQueryApi, format_past_time
+from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.requests import (
     LARGE_TIMEOUT_S,
     LONG_POLL_S,
@@ -78,7 +79,7 @@ class HasRunId(Protocol):
     id: str
 
 
-class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
+class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
     """The client methods for runs and their tasks."""
 
     async def submit(
@@ -102,7 +103,8 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
 
         Args:
             workflow: A `@workflow` function, the path of a YAML or Python file, a `WorkflowBuilder`, or a definition as
-                a mapping. The code of a Python workflow is uploaded.
+                a mapping. The code of a Python workflow is uploaded, and so are the files that a workflow reads from
+                its directory, if the workers cannot read that.
             params: The values of the workflow's parameters.
             key: An idempotency key. Submitting again with the same owner and key returns the same run.
             owner: The owner of the run. The default is the current user's name.
@@ -123,10 +125,8 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
         """
         self._connection.expect_workflow(submits=True)
-        traced = None
-        if is_python_workflow(workflow):
-            traced = await self._trace(workflow, lambda _: as_dict("params", params), extra.get("project"), upload=True)
-            workflow, params = traced.definition.definition, traced.params
+        workflow, traced = await self._prepare_run(workflow, params, extra.get("project"))
+        params = params if traced is None else traced.params
         run_request = build_run_request(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note,
             force=force, **extra,
@@ -156,11 +156,11 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             InvalidWorkflowError: If the workflow or one of the runs is invalid.
         """
         self._connection.expect_workflow(submits=True)
-        traced = await self._trace(workflow, None, None, upload=False) if is_python_workflow(workflow) else None
-        if traced is not None and traced.package is not None:
-            for project in {validate_run_request(run).project for run in runs}:
-                await self.upload_package(traced.package, project=project)
-        workflow = workflow if traced is None else traced.definition.definition
+        traced = None
+        if is_python_workflow(workflow) or isinstance(workflow, (str, Path)):
+            source, requests = workflow, [*map(validate_run_request, runs)]
+            for project in {request.project for request in requests}:
+                workflow, traced = await self._prepare_file(source, [request.params for request in requests], project)
         response = await self._send(
             SubmitResponse, build_submission(workflow, owner=owner or self._run_owner, runs=runs)
         )
@@ -187,7 +187,8 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             ConflictError: If the run is too large for a dry run.
         """
         self._connection.expect_workflow()
-        workflow, params = await self._prepare_python_run(workflow, params, extra.get("project"))
+        workflow, traced = await self._prepare_run(workflow, params, extra.get("project"))
+        params = params if traced is None else traced.params
         run_request = build_run_request(params, force=force, **extra)
         submission = build_submission(workflow, owner=owner or self._run_owner, runs=[run_request])
         return await self._send(DryRunView, replace(submission, path="/dry-runs", timeout_s=LARGE_TIMEOUT_S))
@@ -302,13 +303,16 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         if workflow is not None and is_python_workflow(workflow):
             current = await self.get_status(run, max_tasks=0)
             given = as_dict("params", params)
-            traced = await self._trace(
+            workflow, traced = await self._trace(
                 workflow,
                 lambda declared: {name: value for name, value in current.params.items() if name in declared} | given,
                 current.project,
-                upload=True,
             )
-            run, workflow, params = current.id, traced.definition.definition, traced.params
+            run, params = current.id, traced.params
+        elif isinstance(workflow, (str, Path)):
+            current = await self.get_status(run, max_tasks=0)
+            param_sets = [{**current.params, **as_dict("params", params)}, None]
+            run, (workflow, _) = current.id, await self._prepare_file(workflow, param_sets, current.project)
         return await self._send_command(
             "rerun",
             run,

@@ -18,7 +18,7 @@ from warrener.api.schedules import (
 )
 from warrener.api.workflows import WorkflowDetailView, WorkflowPage
 from warrener.client.endpoints.base import warn_of_undeliverable
-from warrener.client.endpoints.code_packages import CodePackageApi
+from warrener.client.endpoints.uploads import ANY_PARAMS, UploadApi
 from warrener.client.requests import HttpRequest, as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
 
 
-class ScheduleApi(CodePackageApi):
+class ScheduleApi(UploadApi):
     """The client methods for deployed workflows, schedules and backfills."""
 
     async def deploy(self, /, workflow: WorkflowSource, *, project: str | None = None, **extra: Any) -> DeployResponse:
@@ -42,7 +42,7 @@ class ScheduleApi(CodePackageApi):
             ConflictError: If `after` is not the current version, or another user deployed at the same time.
         """
         self._connection.expect_workflow()
-        workflow = await self._prepare_python(workflow, project, upload=not extra.get("dry_run"))
+        workflow, _ = await self._prepare_file(workflow, ANY_PARAMS, project, dry_run=bool(extra.get("dry_run")))
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
         response = await self._post(DeployResponse, "/deployments", body, project=project)
         warn_of_undeliverable(response.warnings)

@@ -18,10 +18,10 @@ from warrener.client.tracing.pending import Pending, get_main_type
 from warrener.client.tracing.placeholders import UsageError, iter_fields
 from warrener.client.tracing.task_fields import ARGUMENT_NAMES, as_list, describe, drop_empty, to_json
 from warrener.client.tracing.tracer import TracedTask, WorkflowTracer
+from warrener.client.uploads import Upload
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
-from warrener.fs.code_package import CodePackage
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.sdk.decorators import ACTIVE_TRACER, WorkflowFunction
 from warrener.workflows.loader import inline_software_files
@@ -33,7 +33,7 @@ class CompiledWorkflow:
     """The definition of a traced workflow, which has not been validated yet."""
 
     definition: dict[str, Json]
-    package: CodePackage | None
+    package: Upload | None
     """The code of its functions. It is None if the workflow has only shell commands."""
     params: dict[str, Json]
     """The parameter values with which it was traced, including the defaults."""
@@ -135,7 +135,7 @@ class WorkflowCompiler:
                 )
         return tasks, returns
 
-    def _add_code(self, tasks: Mapping[str, TracedTask], tracer: WorkflowTracer) -> CodePackage | None:
+    def _add_code(self, tasks: Mapping[str, TracedTask], tracer: WorkflowTracer) -> Upload | None:
         functions = _list_functions(tasks)
         if not functions and not tracer.constants.files:
             return None

@@ -1,4 +1,4 @@
-"""SQL queries for runs, workflow definitions and code packages.
+"""SQL queries for runs and workflow definitions.
 
 A search for runs has two steps. It reads the next candidates from one index, and then checks the other criteria on
 them. The candidates are the runs of a tag, workflow, owner or project, whichever has the fewest, or the runs in order
@@ -14,7 +14,6 @@ for that substring instead of parsing the JSON, so a corrupt row cannot make it 
 
 from __future__ import annotations
 
-import hashlib
 import json
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
@@ -40,7 +39,6 @@ from sqlalchemy import (
     select,
     true,
     union_all,
-    update,
 )
 
 from warrener.core.errors import InvalidRequestError
@@ -54,10 +52,8 @@ from warrener.db.queries.base import (
     LIMIT_PARAMETER,
     BaseQueries,
     SqlRowListParameter,
-    build_insert,
     build_shard_condition,
     build_text_parameter,
-    build_upsert,
     to_shard_tuple,
 )
 from warrener.db.queries.map_tasks import IS_REPLACED
@@ -66,7 +62,6 @@ from warrener.db.queries.run_commands import has_pending_command
 from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import REOPENING_ACTIONS
 from warrener.db.rows.runs import (
-    CodePackageRow,
     RunCompletionRow,
     RunExclusionFilter,
     RunFilter,
@@ -83,8 +78,6 @@ from warrener.db.tables import (
     build_creation_key,
     build_filter_key,
     get_field_names,
-    package_chunks,
-    packages,
     run_annotations,
     run_commands,
     runs,
@@ -666,64 +659,3 @@ def _build_select_by_keys(dialect: str) -> tuple[Select[Any], SqlRowListParamete
     bound = SqlRowListParameter(dialect, {name: Text() for name in RunIdempotencyKey._fields})
     named = and_(*(runs.c[name] == bound.table.c[name] for name in RunIdempotencyKey._fields))
     return select(*_COLUMNS).join(bound.table, named), bound
-
-
-class CodePackageQueries(BaseQueries):
-    """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's.
-
-    Each project uploads its own copy of a package, because knowing a digest must not give access to the content.
-    """
-
-    def register(self, project: str, digest: str, key: str, now: datetime) -> None:
-        """Record that a client is uploading a code package. An existing package keeps its key for signing URLs."""
-        new = build_insert(packages, self._dialect).values(project=project, digest=digest, key=key, offered_at=now)
-        self._connection.execute(
-            new.on_conflict_do_update(index_elements=["digest", "project"], set_={"offered_at": now})
-        )
-
-    def add_chunk(self, project: str, package: str, content: bytes) -> None:
-        row = {
-            "project": project,
-            "package": package,
-            "digest": hashlib.sha256(content).hexdigest(),
-            "content": content,
-        }
-        self._connection.execute(build_upsert(package_chunks, self._dialect, keep_existing=True), row)
-
-    def list_chunks(self, project: str, package: str) -> Collection[str]:
-        """Return the digests of the chunks that have been uploaded."""
-        return set(
-            self._connection.scalars(select(package_chunks.c.digest).filter_by(project=project, package=package))
-        )
-
-    def get_chunk(self, project: str, package: str, digest: str) -> bytes | None:
-        query = select(package_chunks.c.content).filter_by(project=project, package=package, digest=digest)
-        return self._connection.scalar(query)
-
-    def mark_complete(self, project: str, digest: str, chunks: Sequence[str]) -> None:
-        unfinished = update(packages).filter_by(project=project, digest=digest, chunks=None)
-        self._connection.execute(unfinished.values(chunks=json.dumps(list(chunks))))
-
-    def get_complete(self, project: str, digest: str) -> CodePackageRow | None:
-        return next((row for row in self.list_complete(digest) if row.project == project), None)
-
-    def list_complete(self, digest: str) -> list[CodePackageRow]:
-        """Return the copies of a package in all projects."""
-        query = select(packages).where(packages.c.digest == digest, packages.c.chunks.is_not(None))
-        return [
-            CodePackageRow(row.project, digest, row.key, json.loads(row.chunks))
-            for row in self._connection.execute(query)
-        ]
-
-    def delete_unused(self, before: datetime) -> int:
-        """Delete one package that no definition uses and that was last offered before the given time.
-
-        Returns:
-            1 if a package was deleted, and 0 if there was none.
-        """
-        unused = (packages.c.offered_at < before) & ~exists().where(workflows.c.package == packages.c.digest)
-        row = self._connection.execute(select(packages).where(unused).limit(1).with_for_update()).first()
-        if row is None:
-            return 0
-        self._delete(package_chunks, package_chunks.c.package == row.digest, package_chunks.c.project == row.project)
-        return self._delete(packages, packages.c.digest == row.digest, packages.c.project == row.project)

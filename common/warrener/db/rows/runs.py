@@ -1,4 +1,4 @@
-"""Row types for runs, workflow definitions and code packages."""
+"""Row types for runs, workflow definitions and uploads."""
 
 from __future__ import annotations
 
@@ -201,26 +201,29 @@ class WorkflowDefinitionRow:
     definition: str
     created_at: datetime
     package: str | None = None
-    """The digest of the workflow's code package."""
+    """The digest of the manifest of the workflow's uploaded files."""
     plan: str | None = None
     """The result of parsing the definition. See `warrener.workflows.planning.stored_plan`."""
 
 
 @dataclass(frozen=True, slots=True)
-class CodePackageRow:
-    """A completely uploaded code package.
-
-    `chunks` lists the digests of its chunks in order. `key` signs download URLs, and only services with database access
-    know it.
-    """
+class UploadRow:
+    """A content that a client has uploaded to a project, or has started to upload."""
 
     project: str
     digest: str
     key: str = field(repr=False)
-    chunks: Sequence[str]
+    """Signs the download URLs of a manifest. Only services with database access know it."""
+    size_bytes: int
+    used_at: datetime
+    """The last day on which it was uploaded or found to be needed."""
+    received_bytes: int = 0
+    is_verified: bool = False
+    is_manifest: bool = False
+    """Whether it is a valid manifest whose contents the project has, so that workflows can refer to it."""
 
     def sign(self, until_s: int, run: str = "") -> str:
-        """Return a signature that allows a worker to download this package until `until_s`, in seconds since 1970.
+        """Return a signature that lets a worker download this manifest's files until the Unix time `until_s`.
 
         With `run`, it allows downloading the parameters and the outputs of that run instead.
         """

@@ -20,7 +20,6 @@ from typing import Any, TypeVar
 from warrener.core.caches import TextCache, cache_by_text
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
-from warrener.core.shell_and_paths import is_external_path
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.validation_messages import (
     JsonPath,
@@ -281,7 +280,9 @@ class WorkflowDefinition:
 
     def resolve_params(self, params: Mapping[str, Json]) -> dict[str, Json]:
         """Return the values of all parameters for a run. Raise `InvalidWorkflowError` if `params` is invalid."""
-        return resolve_params(self.params, params, directory=self.directory)
+        uploaded = (self.definition.get("code") or {}).get("directory")
+        values = resolve_params(self.params, params, directory=uploaded or self.directory)
+        return values | get_project_paths(self.params, values, uploaded) if uploaded else values
 
     def plan(
         self,
@@ -684,6 +685,8 @@ def _build_graph(
     if problems:
         return None
     directory_fields = {name: definition[name] for name in WORKFLOW_DIRECTORY_FIELDS if name in definition}
+    if (code := definition.get("code")) and fields.UploadSpec.model_validate(code).has_sources:
+        directory_fields["code"] = code["digest"]
     graph = _DeclaredGraph(workflow, numbers, all_refs, edges, directory_fields)
     files = graph.infer_files(None, problems)
     return None if problems else replace(graph, files=files)
@@ -848,8 +851,6 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         directory = {} if files.is_glob_produced else dict(graph.directory_fields)
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
         listing = {"pattern": stored.pop("over"), "in_run": in_run}
-        if not files.is_glob_produced and not is_external_path(for_each.glob):
-            listing["code"] = None if "function" in task.spec else task.spec.get("code")
         stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()
     condition = NO_REFERENCES if task.when is None else compile_expression(task.when).references
     is_when_per_item = (

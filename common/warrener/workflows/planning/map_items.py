@@ -301,8 +301,6 @@ class GlobListingSpec(WorkflowDirectorySpec):
     pattern: str
     in_run: bool = False
     """Whether to search the outputs of upstream tasks too, which a map without dependencies does not do."""
-    code: str | None = Field(default=None, pattern="^[0-9a-f]{64}$")
-    """The digest of the workflow's code package, whose files match like those of its directory."""
     task_queue: str = ""
     """The queue of the map's items. An absolute pattern is matched on the host where they run."""
 

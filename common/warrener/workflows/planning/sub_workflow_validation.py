@@ -32,7 +32,7 @@ def list_called_workflows(body: Mapping[str, Any]) -> list[str]:
 
 
 def propagate_shared_fields(bodies: Json, outer: Mapping[str, Json], problems: list[ValidationProblem]) -> Json:
-    """Return the sub-workflows, each with the code package and the directory of the top-level workflow `outer`."""
+    """Return the sub-workflows, each with the upload and the directory of the top-level workflow `outer`."""
     if not isinstance(bodies, dict):
         return bodies
     inner = {name: body for name, body in bodies.items() if isinstance(body, dict)}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated, Final
+from urllib.parse import unquote
 
 from pydantic import AfterValidator, Field
 
@@ -42,6 +43,11 @@ def to_wildcards(text: str) -> str:
 def get_glob_path(glob: str) -> str:
     """Return how `source_paths` lists the glob of a `for_each`."""
     return normalize_path(to_wildcards(to_star_pattern(glob)))
+
+
+def get_relative_file_path(url: str) -> str | None:
+    """Return the path of a `file:` URL that is relative to the workflow's directory, or None for any other location."""
+    return unquote(url.removeprefix("file:")) if url.startswith("file:") and not url.startswith("file:/") else None
 
 
 def iter_mentioned_paths(job: Mapping[str, Json]) -> Iterator[CommandWord]:

@@ -442,6 +442,8 @@ class WorkflowDirectorySpec(TaskKindSpec):
 
     directory: SkipJsonSchema[str | None] = None
     directory_inode: SkipJsonSchema[int | None] = None
+    code: SkipJsonSchema[DigestText | None] = None
+    """The digest of the manifest of the workflow's upload. A stage task has it only if there is no directory."""
     needs_directory: SkipJsonSchema[bool] = False
     """Whether the task is known to read files from the directory; see `directory.py`."""
     results_dir: SkipJsonSchema[str] = "results"
@@ -644,13 +646,13 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
     """The arguments for `application`."""
     function: Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX, max_length=512)] | None = None
-    """A Python function as `module:name`, instead of a command. It is imported from the workflow's code package."""
+    """A Python function as `module:name`, instead of a command. It is imported from the workflow's uploaded code."""
     kwargs: dict[str, Json] = Field(default={})
     """The keyword arguments for `function`."""
     fingerprint: SkipJsonSchema[DigestText | None] = None
     """A digest of the code that `function` uses. It replaces the digest of the whole package in the cache key."""
     python: SkipJsonSchema[str] = ""
-    """See `CodePackageSpec.python`."""
+    """See `UploadSpec.python`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
     """Environment variables. The worker fills a variable that the workflow sets to `secret://NAME` from its secrets."""
     secrets: SkipJsonSchema[dict[EnvName, SecretReference]] = Field(default_factory=dict)
@@ -703,8 +705,6 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     notice: SkipJsonSchema[str] = ""
     """A warning from the planner, which the worker adds to the job's log and to its result."""
     setup: SkipJsonSchema[TargetSetupSpec | None] = None
-    code: SkipJsonSchema[DigestText | None] = None
-    """The digest of the workflow's code package."""
 
     @model_validator(mode="before")
     @classmethod

@@ -118,15 +118,22 @@ class RunConcurrencySpec(SpecModel):
     """What happens to a new run when the maximum is reached."""
 
 
-class CodePackageSpec(SpecModel):
-    """The code package with the files of all jobs."""
+class UploadSpec(SpecModel):
+    """The files that have been uploaded with a workflow."""
 
     digest: DigestText
-    """The SHA-256 digest of the package."""
+    """The SHA-256 digest of their manifest."""
     source: str = Field(default="", max_length=2_000)
-    """The origin of the package, for display only."""
+    """Their origin, for display only."""
     python: str = Field(default="", max_length=4_400)
-    """For a Python workflow, the interpreter that packaged it, as `HOST:PATH`. Only functions get such a package."""
+    """For a Python workflow, the interpreter that packaged its functions, as `HOST:PATH`."""
+    directory: DirectoryPath | None = None
+    """The client's directory, if the files were uploaded because the workers cannot read it."""
+
+    @property
+    def has_sources(self) -> bool:
+        """Whether the upload has other files than the modules of a Python workflow."""
+        return not self.python or self.directory is not None
 
 
 _TaskDeclarations = Annotated[
@@ -150,8 +157,8 @@ class WorkflowFieldsSpec(SpecModel):
     """Named sets of parameter defaults, such as `prod`."""
     values_for: str | None = None
     """The name of the set in `values` to use. `--env` sets this field."""
-    code: CodePackageSpec | None = None
-    """The code package with the files of all jobs. `--dir` sets this field."""
+    code: UploadSpec | None = None
+    """The files that have been uploaded with the workflow. The client sets this field."""
     directory: DirectoryPath | None = None
     """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
     directory_inode: SkipJsonSchema[int | None] = Field(default=None, ge=0, strict=True)
@@ -294,12 +301,12 @@ def _mark_confinable(tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
 def _apply_workflow_settings(
     header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[ValidationProblem]
 ) -> tuple[TaskSpec, ...]:
-    """Apply the workflow's wait conditions, code package, directory and time zone to its tasks."""
+    """Apply the workflow's wait conditions, upload, directory and time zone to its tasks."""
     if awaits := parse_awaits(header.awaits, (), problems):
         tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
     for job in (task for task in tasks if task.kind is TaskKind.JOB):
         _attach_code(job, header.code)
-    if header.directory is not None:
+    if header.directory is not None or (header.code is not None and header.code.has_sources):
         tasks = _apply_directory(header, tasks)
     zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
     if isinstance(zone, str):
@@ -307,13 +314,13 @@ def _apply_workflow_settings(
     return tasks
 
 
-def _attach_code(job: TaskSpec, code: CodePackageSpec | None) -> None:
-    """Give a job the workflow's code package, and mark the templates in a function's arguments as plain data."""
+def _attach_code(job: TaskSpec, code: UploadSpec | None) -> None:
+    """Give a job the workflow's upload, and mark the templates in a function's arguments as plain data."""
     is_function = "function" in job.spec
     if "kwargs" in job.spec:
         job.spec["kwargs"] = {name: wrap_templates(value) for name, value in job.spec["kwargs"].items()}
-    if code is not None and (is_function or not code.python):
-        job.spec.update({"code": code.digest} | ({"python": code.python} if code.python else {}))
+    if code is not None and (is_function or code.has_sources):
+        job.spec.update({"code": code.digest} | ({"python": code.python} if code.python and is_function else {}))
 
 
 def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
@@ -326,7 +333,7 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
         job_fields["results_dir"] = "" if is_external_path(to) or to.startswith("*") else to
     for task in {id(task.spec): task for task in tasks}.values():
         if task.kind is TaskKind.STAGE:
-            task.spec.update(fields)
+            task.spec.update({"code": header.code.digest} if header.code and header.directory is None else fields)
         elif task.kind is TaskKind.JOB:
             if sources and any(word.text in sources for word in iter_mentioned_paths(task.spec)):
                 task.spec["needs_directory"] = True

@@ -5,6 +5,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -25,8 +27,8 @@ from warrener_services.cli.options import (
 
 if TYPE_CHECKING:
     from warrener.api.schedules import DeployResponse
-    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
-    from warrener.fs.code_package import CodePackage
+    from warrener.client.endpoints.uploads import SubmissionCodeAndValues
+    from warrener.client.workflow_files import LoadedWorkflow
     from warrener.workflows.planning.definition import WorkflowDefinition
 
 _EPILOG = r"""
@@ -61,22 +63,24 @@ def deploy(
     as_json: JsonOption = False,
 ) -> None:
     """Register workflows and activate their schedules and triggers."""
-    definitions, packages = _read_with_code(files, code_dir, env)
+    from warrener.client.endpoints.uploads import ANY_PARAMS
+
+    workflows = _read_with_code(files, code_dir, env)
+    definitions = {file: workflow.definition for file, workflow in workflows.items()}
     problems, found = list[str](), {}
     with open_client(next(iter(definitions.values())).definition.get("directory")) as client:
-        for file, definition in definitions.items():
+        upload = partial(client.upload_workflow, param_sets=ANY_PARAMS, project=project, on_progress=print_stderr)
+        for file, loaded in workflows.items():
             with _collect_problems(problems, f"{file}: "):
-                found[file] = client.deploy(definition.definition, project=project, owner=owner, dry_run=True)
+                found[file] = client.deploy(upload(loaded, dry_run=True), project=project, owner=owner, dry_run=True)
         if problems:
             raise InvalidWorkflowError(problems)
-        for package in () if dry_run else packages:
-            client.upload_package(package, project=project)
+        uploaded = {} if dry_run else {file: upload(loaded) for file, loaded in workflows.items()}
         for file, view in found.items():
             if not as_json:
                 _print_changes(view)
             if view.changes and not dry_run:
-                workflow = definitions[file].definition
-                found[file] = client.deploy(workflow, project=project, owner=owner, after=view.version - 1)
+                found[file] = client.deploy(uploaded[file], project=project, owner=owner, after=view.version - 1)
             if not as_json:
                 status = "is unchanged at" if not view.changes else "would be" if dry_run else "is deployed as"
                 print_line(
@@ -115,11 +119,9 @@ def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> 
     return by_data if view.state == "unscheduled" else f"{by_data} {describe_next_occurrence(view)}"
 
 
-def _read_with_code(
-    files: Sequence[str], directory: Path | None, env: str | None
-) -> tuple[dict[str, WorkflowDefinition], list[CodePackage]]:
-    from warrener.client.endpoints.code_packages import prepare_attachments
-    from warrener.fs.code_package import GIT_PREFIX
+def _read_with_code(files: Sequence[str], directory: Path | None, env: str | None) -> dict[str, LoadedWorkflow]:
+    from warrener.client.endpoints.uploads import prepare_attachments
+    from warrener.client.source_trees import GIT_PREFIX
 
     sources: list[Path | str] = [path for path in files if path.startswith(GIT_PREFIX)]
     sources += [] if directory is None else [directory]
@@ -131,36 +133,42 @@ def _read_with_code(
         )
 
 
-def _read_definitions(
-    files: Sequence[str], attachments: SubmissionCodeAndValues
-) -> tuple[dict[str, WorkflowDefinition], list[CodePackage]]:
-    """Return the definitions by their file, or by `FILE:FUNCTION` for Python, and the packages that they need."""
+def _read_definitions(files: Sequence[str], attachments: SubmissionCodeAndValues) -> dict[str, LoadedWorkflow]:
+    """Return the workflows by their file, or by `FILE:FUNCTION` for Python."""
     from warrener.client.requests import is_python_workflow
-    from warrener.client.workflow_files import find_python_workflows, load_python_workflow, split_workflow_name
+    from warrener.client.workflow_files import (
+        LoadedWorkflow,
+        find_python_workflows,
+        load_python_workflow,
+        split_workflow_name,
+    )
     from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener_services.cli.input_parsing import read_definition
 
     definitions, problems, first = {}, list[str](), dict[str, str]()
-    packages, check = [attachments.package], WorkflowDefinition.find_static_problems
+    check = WorkflowDefinition.find_static_problems
     for file in dict.fromkeys(files):
         with _collect_problems(problems):
             if not is_python_workflow(file):
-                definitions[file] = read_definition(file, check, attachments)
+                definitions[file] = LoadedWorkflow(
+                    read_definition(file, check, attachments), attachments.package, Path.cwd(), {}
+                )
                 continue
             path, name = split_workflow_name(file)
             for workflow in find_python_workflows(attachments.resolve_path(path), name):
                 with _collect_problems(problems), redirect_stdout(sys.stderr):
                     loaded = load_python_workflow(workflow, check=check, overrides=attachments.workflow_fields)
-                    definitions[f"{path}:{workflow.__name__}"] = loaded.definition
-                    packages.append(loaded.package)
-    for file, definition in definitions.items():
+                    definitions[f"{path}:{workflow.__name__}"] = replace(
+                        loaded, package=loaded.package or attachments.package
+                    )
+    for file, definition in ((file, loaded.definition) for file, loaded in definitions.items()):
         if first.setdefault(definition.name, file) != file:
             problems.append(
                 f"{file}: {first[definition.name]} also defines the workflow {definition.name}; rename one of them"
             )
     if problems:
         raise InvalidWorkflowError(problems)
-    return definitions, [package for package in dict.fromkeys(packages) if package is not None]
+    return definitions
 
 
 @contextmanager

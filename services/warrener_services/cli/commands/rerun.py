@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import ConflictError, InvalidRequestError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import now, print_error, print_json, print_line, print_stderr
 from warrener_services.cli.options import (
@@ -89,6 +89,8 @@ def rerun(
 
     def send(client: Client, run: str) -> RunCommandResponse:
         workflow, params = edits.get(run) or (None, read_run_params(client, run, pairs))
+        if workflow is None:
+            _check_upload(client, run, params)
         return client.rerun(
             run,
             from_ or only or (),
@@ -130,11 +132,19 @@ def _read_for_runs(
 ) -> dict[str, _Edit]:
     """Read an edited workflow and the parameters in `pairs`, and upload its code. The keys are the runs."""
     from warrener.client.requests import is_python_workflow
-    from warrener_services.cli.input_parsing import read_and_upload, read_params
+    from warrener_services.cli.input_parsing import read_workflow
 
     if not is_python_workflow(file):
-        edited = read_and_upload(file, code_dir, env, runs)
-        return dict.fromkeys(runs, (edited.definition, read_params(edited.params, pairs, None)))
+        edited, edits = read_workflow(file, code_dir, env, pairs, None, is_sweep=True, checks_inputs=False), {}
+        with open_client() as client:
+            for run in runs:
+                current = client.get_status(run, max_tasks=0)
+                params = {name: value for name, value in current.params.items() if name in edited.definition.params}
+                definition = client.upload_workflow(
+                    edited, [{**params, **edited.params}], project=current.project, on_progress=print_stderr
+                )
+                edits[run] = definition, dict(edited.params)
+        return edits
     if code_dir or env:
         raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
     return _trace_for_runs(file, runs, pairs)
@@ -153,10 +163,30 @@ def _trace_for_runs(file: str, runs: Sequence[str], pairs: Sequence[str]) -> dic
         for run in runs:
             current = client.get_status(run, max_tasks=0)
             loaded = load_workflow_file(path, name or current.workflow, read_params=partial(read, current.params))
-            if loaded.package is not None:
-                client.upload_package(loaded.package, project=current.project)
-            edits[run] = loaded.definition.definition, dict(loaded.params)
+            definition = client.upload_workflow(loaded, project=current.project, on_progress=print_stderr)
+            edits[run] = definition, dict(loaded.params)
     return edits
+
+
+def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
+    """Raise `ConflictError` if a run would use uploaded files that differ from those in the workflow's directory."""
+    from warrener.client.published_files import find_own_definition
+
+    current = client.get_status(run, max_tasks=0)
+    if client.is_embedded or (own := find_own_definition(client, current)) is None or own["code"].get("source"):
+        return
+    from warrener.client.uploads import find_changed_source, list_needed_sources, update_fields
+    from warrener.workflows.planning.definition import WorkflowDefinition
+
+    directory = own["code"]["directory"]
+    definition = WorkflowDefinition.parse(update_fields(own, {"directory": directory}))
+    needed = list_needed_sources(definition, [{**current.params, **params}])
+    uploaded = client.get_upload(own["code"]["digest"], project=current.project)
+    if (path := find_changed_source(needed, uploaded, Path(directory))) is not None:
+        raise ConflictError(
+            f"{path} differs from what was uploaded for run {current.id}; to use the current files, repeat "
+            f"`warrener run`, or use `warrener rerun {current.id} --with FILE`"
+        )
 
 
 def _send_concurrently(

@@ -137,11 +137,8 @@ def submit(
     from warrener.client.requests import build_run_request
     from warrener_services.cli.sweep import ParameterSweep
 
-    if workflow.package is not None:
-        with open_client() as client:
-            client.upload_package(workflow.package, project=project)
     request = build_run_request(workflow.params, **options)
-    ParameterSweep(workflow.definition, param_file, request, owner).submit(as_json=as_json)
+    ParameterSweep(workflow.definition, param_file, request, owner, workflow.package).submit(as_json=as_json)
 
 
 def submit_loaded_workflow(
@@ -158,7 +155,7 @@ def submit_loaded_workflow(
     from warrener.client.resuming import submit_workflow
 
     with open_client(workflow.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
-        run = submit_workflow(client, workflow, **options)
+        run = submit_workflow(client, workflow, print_stderr, **options)
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")
         print_schedule_hint(workflow)
@@ -170,7 +167,7 @@ def submit_loaded_workflow(
 
         if not as_json:
             print_line(f"{'Started' if run.new else 'Watching'} run {run.id} of {workflow.definition.name}.")
-        raise typer.Exit(watch_run(client, run.id, as_json=as_json))
+        raise typer.Exit(watch_run(client, run.id, as_json=as_json, directory=workflow.directory))
 
 
 def print_schedule_hint(workflow: LoadedWorkflow) -> None:
@@ -255,7 +252,7 @@ def validate(
 
 def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[WorkflowDefinition]:
     """Return the valid workflows of a file, or raise `InvalidWorkflowError` with the problems of all of them."""
-    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
+    from warrener.client.endpoints.uploads import SubmissionCodeAndValues
     from warrener.client.requests import is_python_workflow
     from warrener.client.workflow_files import find_python_workflows, split_workflow_name
     from warrener_services.cli.input_parsing import read_definition, read_params

@@ -22,6 +22,7 @@ from rich.text import Text
 from warrener.api.run_files import RunDirectoryView
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
+from warrener.client.published_files import PublishedFiles, download_results, find_own_definition
 from warrener.client.run_progress import (
     ProgressCallback,
     ProgressPrinter,
@@ -68,7 +69,14 @@ _ROW_PRIORITY = ("running", "suspended", "unreachable", "cancelling", "failed", 
 _EMPTY_OUTPUTS: tuple[Json, ...] = (None, {"exit_code": 0})
 
 
-def watch_run(client: Client, run: str, *, as_json: bool = False, output_since: datetime | None = None) -> int:
+def watch_run(
+    client: Client,
+    run: str,
+    *,
+    as_json: bool = False,
+    output_since: datetime | None = None,
+    directory: Path | None = None,
+) -> int:
     """Watch a run until it finishes, and return the exit code. Ctrl-C stops watching but does not cancel the run.
 
     Args:
@@ -76,12 +84,19 @@ def watch_run(client: Client, run: str, *, as_json: bool = False, output_since: 
         run: The full ID of the run.
         as_json: Whether to print only the final result, as JSON.
         output_since: The output of tasks that ended before this time is not shown.
+        directory: The workflow's directory, if this command has submitted the run.
     """
     try:
         with display_progress("Ctrl-C stops watching; the run continues", as_json=as_json) as show:
             follower = RunFollower(client, show, show_output=not as_json)
             follower.follow(run, output_since=output_since)
-            summary = follower.retry(lambda: summarize_run(client, run))
+
+            def download(detail: RunDetailView) -> PublishedFiles:
+                own = find_own_definition(client, detail)
+                uploaded = directory or (Path(own["code"]["directory"]) if own else None)
+                return download_results(client, uploaded, follower.notify, detail)
+
+            summary = follower.retry(lambda: summarize_run(client, run, download))
     except KeyboardInterrupt:
         print_stderr(
             f"\n{run} is still running. To watch it again: warrener status {run} --watch; to stop it: "

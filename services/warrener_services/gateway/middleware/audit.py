@@ -32,7 +32,11 @@ from warrener_services.gateway.middleware.request_guard import (
 )
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-_READ_ONLY_POSTS = frozenset(f"{API_PREFIX}/{path}" for path in ("runs/results", "runs/completions", "dry-runs"))
+_UNRECORDED_POSTS = frozenset(
+    f"{API_PREFIX}/{path}"
+    for path in ("runs/results", "runs/completions", "dry-runs", "uploads/missing", "uploads/chunks")
+)
+"""These are not recorded. An upload has no effect before the request that completes it, which is."""
 _OIDC_CALLBACK_PATH = f"{LOGIN_PATH}/oidc/callback"
 """The only path at which a GET request changes something: it logs a browser in."""
 _CALLBACK_TOKEN = re.compile(rf"(?:^|(?<={API_PREFIX}))/callbacks/.+", re.DOTALL)
@@ -66,7 +70,7 @@ class AuditMiddleware:
 
         def record(status: int) -> None:
             nonlocal is_recorded
-            if not is_recorded and get_route_path(scope) not in _READ_ONLY_POSTS:
+            if not is_recorded and get_route_path(scope) not in _UNRECORDED_POSTS:
                 is_recorded = True
                 self._record(scope, request, body, status)
 

@@ -34,7 +34,7 @@ ROUTE_MODULES = {
     "dry_runs": r"dry-runs",
     "workflows": r"workflows",
     "deployments": r"deployments|backfills",
-    "code_packages": r"code-packages",
+    "uploads": r"uploads",
     "email_addresses": r"email-addresses",
     "datasets": r"announcements|retractions|checks|dataset",
     "events": r"sources|signals|hooks|callbacks",

@@ -123,7 +123,9 @@ def _build_linked_definition(text: str, edited: Mapping[str, Json] | None) -> di
         raise InvalidWorkflowError([f"workflow: the name must match the run's workflow, {old['workflow']}"])
     names = ("code", "values_for", *(() if "directory" in edited else WORKFLOW_DIRECTORY_FIELDS))
     definition = {**{name: old[name] for name in names if name in old}, **edited}
-    if definition.get("code"):  # The client did not know that the files it saw will come from the run's code package.
+    if "code" not in edited and edited.get("directory") and old.get("code", {}).get("directory"):
+        del definition["code"]  # Those files were uploaded only in place of the directory.
+    if definition.get("code"):  # The client did not know that the files it saw will come from the run's upload.
         definition.pop("source_paths", None)
     return definition
 

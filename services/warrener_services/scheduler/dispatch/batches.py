@@ -17,7 +17,7 @@ from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.trace_ids import format_traceparent
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageDownloadLink, DispatchBatch
+from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch, UploadDownloadLink
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
@@ -36,7 +36,7 @@ from warrener_services.scheduler.lifecycle.upstream_files import list_layers
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
-_PACKAGE_URL_TTL = timedelta(days=1)
+_UPLOAD_URL_TTL = timedelta(days=1)
 MAX_BATCH_BYTES = 512 * 1024
 """The maximum total size of the specs in one batch, as ASCII JSON. The message size limit is twice this value."""
 
@@ -174,10 +174,9 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"first_attempt":{row.first_attempt}'
     if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'
-    if claim and row.kind == TaskKind.STAGE and '"code"' in spec:
-        own_fields += _serialize_package_address(tick, row, json.loads(spec).get("glob", {}))
+    if claim and row.kind in (TaskKind.JOB, TaskKind.STAGE) and '"code"' in spec:
+        own_fields += _serialize_upload_address(tick, row, json.loads(spec))
     if claim and row.kind == TaskKind.JOB:
-        own_fields += _serialize_package_address(tick, row, json.loads(spec))
         if row.wait_state.input_digest is not None and row.parse_spec()["data"]["cache"]["inputs"] != "fast":
             own_fields += ',"is_fast":false'
         own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
@@ -187,19 +186,20 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
 
 
-def _serialize_package_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
-    """Serialize the `code_address` field, which holds the signed download address of a job's code package."""
-    if (digest := body.get("code")) is None or (package := tick.tx.packages.get_complete(row.project, digest)) is None:
+def _serialize_upload_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
+    """Serialize the `code_address` field, which holds the signed download address of a task's uploaded files."""
+    digest = (body.get("glob") or body).get("code")
+    if digest is None or (manifest := tick.tx.uploads.get_manifest(row.project, digest)) is None:
         return ""
-    until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
+    until_s = int((tick.now + tick.config.dispatch_timeout + _UPLOAD_URL_TTL).timestamp())
     is_needed = any(
         found.keys() & {"task", "parameter"} for found in iter_references([*body.get("kwargs", {}).values()])
     )
-    address = CodePackageDownloadLink(
-        chunks=len(package.chunks),
+    address = UploadDownloadLink(
+        manifest=digest,
         until_s=until_s,
-        signature=package.sign(until_s),
-        run_signature=package.sign(until_s, row.run) if is_needed else None,
+        signature=manifest.sign(until_s),
+        run_signature=manifest.sign(until_s, row.run) if is_needed else None,
     )
     return f',"code_address":{address.model_dump_json(exclude_none=True)}'
 

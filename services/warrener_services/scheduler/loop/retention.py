@@ -38,7 +38,7 @@ _MIN_PAUSE_S = 0.05
 _FIRST_SHARD = 0
 _MAX_COMPACTION_STEPS = 200
 _DEFINITION_PURGE_INTERVAL_S = 3600.0
-_UNUSED_PACKAGE_RETENTION = timedelta(days=7)
+_UNUSED_UPLOAD_RETENTION = timedelta(days=7)
 _POLICY_SETTINGS = frozenset({"run_retention", "old_runs", "dead_letter_retention", "archive_retention"})
 
 
@@ -119,7 +119,7 @@ class RetentionCleaner:
         if _FIRST_SHARD in epochs:
             await self._compact_occurrences(epochs[_FIRST_SHARD], now - COMPACT_AFTER)
             while await _run_throttled(
-                self._store.transact(lambda tx: tx.packages.delete_unused(now - _UNUSED_PACKAGE_RETENTION))
+                self._store.transact(lambda tx: tx.uploads.collect(now - _UNUSED_UPLOAD_RETENTION, now))
             ):
                 pass
             if self._policy.audit_retention is not None:

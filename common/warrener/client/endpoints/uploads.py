@@ -1,0 +1,352 @@
+"""The client methods that upload a workflow's files to the gateway."""
+
+from __future__ import annotations
+
+import os
+import time
+from base64 import b64encode
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.requests import (
+    LARGE_TIMEOUT_S,
+    HttpRequest,
+    as_dict,
+    build_path,
+    is_python_workflow,
+    load_definition,
+)
+from warrener.core.errors import InvalidRequestError
+from warrener.core.json_utils import Json
+from warrener.core.sizes import format_size
+from warrener.core.users import TokenScanner
+from warrener.files.manifest import Entry, Manifest, parse_entry
+
+if TYPE_CHECKING:
+    from warrener.client.requests import WorkflowSource
+    from warrener.client.uploads import Upload
+    from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
+
+ProgressMessages = Callable[[str], None]
+"""Receives a line for the user at the start of a transfer, and every few seconds while it lasts."""
+ANY_PARAMS: Sequence[Mapping[str, Json] | None] = ({}, None)
+"""The parameters of a deployed workflow's runs: the defaults, and any others."""
+_PROGRESS_INTERVAL_S = 5.0
+
+
+class TransferProgress:
+    """Reports how much of some files has been transferred."""
+
+    def __init__(self, verb: str, files: Collection[Entry], done_bytes: int, report: ProgressMessages | None) -> None:
+        self._total_bytes, self._done_bytes = sum(file.size_bytes for file in files), done_bytes
+        self._subject = f"{verb} {len(files):,} file{'s' * (len(files) != 1)}"
+        self._report, self._next_s = report if files else None, 0.0
+        self.add(0)
+
+    def add(self, size_bytes: int) -> None:
+        self._done_bytes += size_bytes
+        if self._report is not None and time.monotonic() >= self._next_s:
+            self._next_s = time.monotonic() + _PROGRESS_INTERVAL_S
+            done = f"{format_size(self._done_bytes)} of " if self._done_bytes else ""
+            self._report(f"{self._subject}: {done}{format_size(self._total_bytes)}")
+
+
+class UploadApi(ClientApiBase):
+    """The client methods that upload files."""
+
+    async def prepare(
+        self,
+        workflow: WorkflowSource,
+        *,
+        code: Path | str | None = None,
+        env: str | None = None,
+        project: str | None = None,
+    ) -> dict[str, Json]:
+        """Upload a workflow's files, and return a definition that is ready for `submit` or `deploy`.
+
+        If the workers cannot read the directory of a workflow file, the files that it may read there are included.
+
+        Args:
+            workflow: Anything that `submit` accepts. If `code` is a Git URL, a path is relative to the root of the
+                repository.
+            code: A directory, or a commit given as `git+URL@COMMIT`, all of whose files are uploaded.
+            env: The name of the set of `values` to use.
+            project: The project in which the workflow will run.
+
+        Raises:
+            InvalidRequestError: If a file cannot be uploaded, or the workflow is missing or invalid.
+            ConflictError: If the files exceed the project's quota.
+        """
+        self._connection.expect_workflow()
+        loaded = await self._connection.run_blocking(partial(_load_with_code, workflow, code, env))
+        if not isinstance(loaded, tuple):
+            return await self.upload_workflow(loaded, ANY_PARAMS, project=project)
+        if loaded[1] is not None:
+            await self.upload(loaded[1], project=project)
+        return loaded[0]
+
+    async def _prepare_file(
+        self, workflow: WorkflowSource, param_sets: Sequence[Mapping[str, Json] | None], project: str | None, *,
+        dry_run: bool = False,
+    ) -> tuple[WorkflowSource, LoadedWorkflow | None]:  # fmt: skip
+        """Load a file, or trace a Python workflow for any parameters, and upload it. Leave others unchanged."""
+        if not (is_python_workflow(workflow) or isinstance(workflow, (str, Path))):
+            return workflow, None
+        loaded = await self._connection.run_blocking(partial(_load, workflow, None))
+        definition = await self.upload_workflow(loaded, param_sets, project=project, dry_run=dry_run)
+        return definition, loaded if is_python_workflow(workflow) else None
+
+    async def _prepare_run(
+        self, workflow: WorkflowSource, params: Mapping[str, Any] | None, project: str | None
+    ) -> tuple[WorkflowSource, LoadedWorkflow | None]:
+        """Like `_prepare_file`, but for a single run. Only a Python workflow is returned as it was loaded."""
+        if not is_python_workflow(workflow):
+            return await self._prepare_file(workflow, [as_dict("params", params)], project)
+        return await self._trace(workflow, lambda _: as_dict("params", params), project)
+
+    async def _trace(
+        self, workflow: WorkflowSource, read_params: ParamsReader, project: str | None
+    ) -> tuple[dict[str, Json], LoadedWorkflow]:
+        loaded = await self._connection.run_blocking(partial(_load, workflow, read_params))
+        return await self.upload_workflow(loaded, project=project), loaded
+
+    async def upload_workflow(
+        self,
+        workflow: LoadedWorkflow,
+        param_sets: Iterable[Mapping[str, Json] | None] | None = None,
+        *,
+        project: str | None = None,
+        dry_run: bool = False,
+        on_progress: ProgressMessages | None = None,
+    ) -> dict[str, Json]:
+        """Upload what a loaded workflow needs on this server, and return the definition to submit.
+
+        Args:
+            workflow: The workflow.
+            param_sets: The parameters of its runs, if not its own. None among them stands for unknown ones.
+            project: The project in which it will run.
+            dry_run: Whether to return the definition without uploading anything.
+            on_progress: Receives messages for the user, if source files are uploaded.
+        """
+        definition, upload = workflow.definition.definition, workflow.package
+        if not await self._is_directory_shared(definition, project):
+            from warrener.client.uploads import replace_directory
+
+            definition, upload = await self._connection.run_blocking(
+                partial(replace_directory, workflow.definition, param_sets or [workflow.params], upload)
+            )
+        if upload is not None and not dry_run:
+            await self.upload(upload, project=project, on_progress=on_progress if upload.paths else None)
+        return definition
+
+    async def _is_directory_shared(self, definition: Mapping[str, Json], project: str | None) -> bool:
+        # A directory without an inode is one that the workflow names on the workers.
+        if (inode := definition.get("directory_inode")) is None or self._connection.is_embedded:
+            return True
+        from warrener.api.uploads import DirectoryAccessView
+
+        query = {"path": definition["directory"], "inode": inode, "project": project}
+        return (await self._get(DirectoryAccessView, "/uploads/directory", **query)).is_shared
+
+    async def upload(
+        self, upload: Upload, *, project: str | None = None, on_progress: ProgressMessages | None = None
+    ) -> None:
+        """Upload files to a project, so that its workflows can have `upload.code` as their `code`.
+
+        Only what the project lacks is sent, so calling this again continues an interrupted upload.
+
+        Raises:
+            InvalidRequestError: If a file contains a Warrener token, or has changed since it was listed.
+            ConflictError: If the files exceed the project's quota.
+        """
+        files = {entry.digest: entry for entry in upload.manifest if entry.kind == "file"}
+        listing = Entry("the list of files", "file", size_bytes=len(upload.manifest_bytes), digest=upload.digest)
+        reader = _ContentReader(
+            {**files, upload.digest: listing}, {**upload.contents, upload.digest: upload.manifest_bytes}
+        )
+        missing = await self.find_missing_uploads(reader.files, project=project)
+        await self._connection.run_blocking(partial(reader.check_for_tokens, missing, self._connection.token))
+        pending = [files[digest] for digest in missing if digest in files]
+        progress = TransferProgress("Uploading", pending, sum(missing[file.digest] for file in pending), on_progress)
+        await self._send_contents(reader, missing, project, progress)
+        path = build_path("uploads", "manifests", upload.digest)
+        await self._send(object, HttpRequest("PUT", path, {"project": project}, {}, timeout_s=LARGE_TIMEOUT_S))
+
+    async def find_missing_uploads(self, digests: Iterable[str], *, project: str | None = None) -> dict[str, int]:
+        """Return the SHA-256 digests of the contents that a project lacks, each with how many bytes it has of them."""
+        from warrener.api.uploads import MAX_LISTED_DIGESTS, MissingContentsResponse
+
+        missing, pending = dict[str, int](), iter(digests)
+        while batch := [*islice(pending, MAX_LISTED_DIGESTS)]:
+            response = await self._post(
+                MissingContentsResponse, "/uploads/missing", {"digests": batch}, project=project
+            )
+            missing |= response.missing
+        return missing
+
+    async def get_upload(self, digest: str, *, project: str | None = None) -> Manifest:
+        """Return the files of an upload, given the `digest` in a workflow's `code`."""
+        entries = await self._get(list[list[Any]], build_path("uploads", "manifests", digest), project=project)
+        return Manifest(map(parse_entry, entries))
+
+    async def _send_contents(
+        self, reader: _ContentReader, missing: dict[str, int], project: str | None, progress: TransferProgress
+    ) -> None:
+        from warrener.api.uploads import MissingContentsResponse
+
+        while missing:
+            chunks = await self._connection.run_blocking(partial(reader.read_next, missing))
+            # The gateway verifies a file before it answers the request with its last chunk.
+            request = HttpRequest(
+                "POST", "/uploads/chunks", {"project": project}, {"chunks": chunks}, timeout_s=LARGE_TIMEOUT_S
+            )
+            response = await self._send(MissingContentsResponse, request)
+            for chunk in chunks:
+                file = reader.files[chunk["digest"]]
+                if file.digest in response.rejected:
+                    raise _build_changed_error(file, response.rejected[file.digest])
+                progress.add((start := response.missing.get(file.digest, file.size_bytes)) - missing[file.digest])
+                if file.digest in response.missing:
+                    missing[file.digest] = start
+                else:
+                    del missing[file.digest]
+
+
+class _ContentReader(NamedTuple):
+    """Reads the files of an upload by digest. The methods block on disk I/O, and raise `InvalidRequestError`."""
+
+    files: Mapping[str, Entry]
+    contents: Mapping[str, bytes]
+
+    def read(self, file: Entry, start: int, size_bytes: int) -> bytes:
+        size_bytes = min(size_bytes, file.size_bytes - start)
+        if file.digest in self.contents:
+            return self.contents[file.digest][start : start + size_bytes]
+        try:
+            with Path(file.source).open("rb") as opened:
+                content = os.pread(opened.fileno(), size_bytes, start)
+        except OSError as error:
+            raise InvalidRequestError(f"{file.path} cannot be uploaded: {error.strerror}") from error
+        if len(content) < size_bytes:
+            raise _build_changed_error(file, "has become shorter")
+        return content
+
+    def read_next(self, missing: Mapping[str, int]) -> list[dict[str, Json]]:
+        """Return the chunks for one request, given where each upload continues."""
+        from warrener.api.uploads import CHUNK_BYTES, MAX_CHUNKS
+
+        chunks, free_bytes = list[dict[str, Json]](), CHUNK_BYTES
+        for digest, start in islice(missing.items(), MAX_CHUNKS):
+            file = self.files[digest]
+            if chunks and file.size_bytes - start > free_bytes:
+                break
+            content = self.read(file, start := min(start, file.size_bytes), free_bytes)
+            free_bytes -= len(content)
+            fields = {"digest": digest, "size_bytes": file.size_bytes, "start": start}
+            chunks.append({**fields, "content": b64encode(content).decode()})
+        return chunks
+
+    def check_for_tokens(self, digests: Iterable[str], own_token: str) -> None:
+        from warrener.api.uploads import CHUNK_BYTES
+
+        for file in map(self.files.__getitem__, digests):
+            scanner = TokenScanner(own_token)
+            for start in range(0, file.size_bytes, CHUNK_BYTES):
+                scanner.update(self.read(file, start, CHUNK_BYTES))
+            if scanner.has_token:
+                raise InvalidRequestError(
+                    f"{file.path} contains a Warrener token, which every member of the project could read after an "
+                    "upload; move the file out of the directory, or exclude it from --dir in .warrenerignore"
+                )
+
+
+def _build_changed_error(file: Entry, problem: str) -> InvalidRequestError:
+    return InvalidRequestError(f"{file.path} changed while it was uploaded, and {problem}; repeat the command")
+
+
+class SubmissionCodeAndValues(NamedTuple):
+    """The files that are submitted with a workflow, and the name of the workflow's `values` set to use (`env`).
+
+    `checkout` is the directory of the Git checkout, if the code comes from Git.
+    """
+
+    package: Upload | None = None
+    env: str | None = None
+    checkout: Path | None = None
+
+    @property
+    def workflow_fields(self) -> dict[str, Json]:
+        """The fields to add to the workflow definition."""
+        fields = {"code": None if self.package is None else self.package.code, "values_for": self.env}
+        # A checkout is temporary, so it cannot be the workflow's directory.
+        no_directory = {} if self.checkout is None else {"directory": None}
+        return {name: value for name, value in fields.items() if value is not None} | no_directory
+
+    def resolve_path(self, file: Path | str) -> Path:
+        """Return the local path of a workflow file, or raise `InvalidRequestError` if it is not in the checkout."""
+        if self.checkout is None:
+            return Path(file)
+        path = Path(os.path.realpath(self.checkout / file))
+        if not path.is_relative_to(self.checkout) or not path.is_file():
+            raise InvalidRequestError(
+                f"this commit has no file {file}; specify the workflow by its path within the repository"
+            )
+        return path
+
+
+@contextmanager
+def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[SubmissionCodeAndValues]:
+    """List the files of a directory or a Git commit. A checkout exists only while the context is open.
+
+    Raises:
+        InvalidRequestError: If the code cannot be checked out or read.
+    """
+    from warrener.client.source_trees import GIT_PREFIX, checkout_git_source
+    from warrener.client.uploads import read_directory
+
+    if isinstance(code, str) and code.startswith(GIT_PREFIX):
+        with checkout_git_source(code) as (directory, source):
+            yield SubmissionCodeAndValues(read_directory(directory, source), env, directory)
+    else:
+        yield SubmissionCodeAndValues(None if code is None else read_directory(Path(code)), env)
+
+
+def _load(
+    workflow: Any, read_params: ParamsReader | None, attachments: SubmissionCodeAndValues | None = None
+) -> LoadedWorkflow:
+    """Load a workflow file, or trace a Python workflow."""
+    from warrener.client.workflow_files import (
+        LoadedWorkflow,
+        load_python_workflow,
+        load_workflow_file,
+        split_workflow_name,
+    )
+    from warrener.workflows.loader import load_workflow
+
+    attachments = attachments or SubmissionCodeAndValues()
+    fields = attachments.workflow_fields
+    if not isinstance(workflow, (str, Path)):
+        return load_python_workflow(workflow, read_params=read_params, overrides=fields)
+    if not is_python_workflow(workflow):
+        path = attachments.resolve_path(workflow)
+        definition = load_workflow(path, str(workflow), overrides=fields)
+        return LoadedWorkflow(definition, attachments.package, path.absolute().parent, {})
+    path, name = split_workflow_name(workflow)
+    loaded = load_workflow_file(attachments.resolve_path(path), name, read_params=read_params, overrides=fields)
+    return replace(loaded, package=loaded.package or attachments.package)
+
+
+def _load_with_code(
+    workflow: WorkflowSource, code: Path | str | None, env: str | None
+) -> LoadedWorkflow | tuple[dict[str, Json], Upload | None]:
+    """Load a workflow. One that comes from no file is not validated, and is returned beside its files."""
+    with prepare_attachments(code, env) as attachments:
+        if is_python_workflow(workflow) or isinstance(workflow, (str, Path)):
+            return _load(workflow, None, attachments)
+        return load_definition(workflow) | attachments.workflow_fields, attachments.package

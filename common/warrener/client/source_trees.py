@@ -1,0 +1,171 @@
+"""Lists the files of a directory or a git commit that may be uploaded as a whole.
+
+Git runs only on the client's host, with the user's own credentials. Gateways and workers never run it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from fnmatch import fnmatchcase
+from pathlib import Path, PurePosixPath
+from tempfile import TemporaryDirectory
+
+from warrener.core.errors import InvalidRequestError
+from warrener.fs.safe_io import read_bytes
+
+GIT_PREFIX = "git+"
+_GIT_SOURCE_PATTERN = re.compile(r"git\+((?:https?|ssh|git|file)://[^/\s]*/[^\n]+)@(\w[\w./+-]*)")
+_USERINFO_PATTERN = re.compile(r"(?<=://)[^/\s]*@")
+_GIT_SAFE_CONFIG = ("core.hooksPath=/dev/null", "core.fsmonitor=false", "core.autocrlf=false")
+_GIT_REPOSITORY_ENV_VARS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_QUARANTINE_PATH")
+"""These are set when a git hook deploys a workflow. They refer to the hook's repository, so they are removed."""
+
+
+@contextmanager
+def checkout_git_source(source: str) -> Iterator[tuple[Path, str]]:
+    """Check out `git+URL@REVISION` into a temporary directory.
+
+    A tag or a branch is resolved to its current commit.
+
+    Yields:
+        The directory, and the source string with the full commit hash and without credentials.
+
+    Raises:
+        InvalidRequestError: If the source is malformed or cannot be fetched.
+    """
+    if (found := _GIT_SOURCE_PATTERN.fullmatch(source)) is None:
+        raise InvalidRequestError(
+            "specify a repository with a commit or a tag, as in git+https://example.org/lab/plots.git@4f2a9c1"
+        )
+    url, revision = found.groups()
+    display_url = _USERINFO_PATTERN.sub("", url)
+    with TemporaryDirectory(prefix="warrener-git-") as name:
+        directory = Path(name).resolve()
+        try:
+            commit = _fetch_and_checkout(directory, url, revision)
+        except InvalidRequestError as error:
+            raise InvalidRequestError(f"{revision} of {display_url} cannot be fetched: {error}") from None
+        yield directory, f"{GIT_PREFIX}{display_url}@{commit}"
+
+
+def list_git_ignored(directory: Path) -> set[str]:
+    """Return the paths below a directory that git ignores, excluding those in submodules and nested repositories.
+
+    Args:
+        directory: An absolute path without symbolic links.
+
+    Returns:
+        Paths relative to the directory. The set is empty if the directory is not in a repository.
+
+    Raises:
+        InvalidRequestError: If the directory is in a repository, and git either ignores all of it or fails. This is an
+            error because ignored files may contain secrets.
+    """
+    advice = "repair the repository, or copy the files that the jobs need to a directory outside it"
+    try:
+        output = _run_git(directory, "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory")
+    except InvalidRequestError as error:
+        if any(os.path.lexists(ancestor / ".git") for ancestor in (directory, *directory.parents)):
+            raise InvalidRequestError(f"git cannot list the ignored files in {directory}: {error}; {advice}") from None
+        return set()
+    if "./" in output.split("\0"):
+        raise InvalidRequestError(
+            f"git ignores all of {directory}; stop ignoring it, or make it a repository with `git init`"
+        )
+    return {name.rstrip("/") for name in output.split("\0")}
+
+
+def _fetch_and_checkout(directory: Path, url: str, revision: str) -> str:
+    _run_git(directory, "init", "-q")
+    try:
+        _run_git(directory, "fetch", "-q", "--depth=1", "--", url, revision)
+        revision = "FETCH_HEAD"
+    except InvalidRequestError:  # Servers cannot resolve an abbreviated commit hash, so fetch everything.
+        _run_git(directory, "fetch", "-q", "--tags", "--", url, "+refs/heads/*:refs/remotes/*")
+    commit = _run_git(directory, "rev-parse", "-q", "--verify", f"{revision}^{{commit}}").strip()
+    _run_git(directory, "checkout", "-q", "--detach", commit)
+    if re.search(r"^160000 ", _run_git(directory, "ls-files", "--stage"), re.MULTILINE):
+        raise InvalidRequestError("it has submodules; clone it with them, and use --dir")
+    return commit
+
+
+def _run_git(directory: Path, *args: str) -> str:
+    command = ["git", "-C", str(directory), *(arg for option in _GIT_SAFE_CONFIG for arg in ("-c", option)), *args]
+    env = {name: value for name, value in os.environ.items() if name not in _GIT_REPOSITORY_ENV_VARS}
+    try:
+        # no shell is involved
+        result = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603
+    except OSError:
+        raise InvalidRequestError("git is not installed on this host; install it") from None
+    if result.returncode:
+        stderr = result.stderr.decode(errors="replace").partition("\n")[0].removeprefix("fatal: ")
+        raise InvalidRequestError(
+            _USERINFO_PATTERN.sub("", stderr) or "the repository has no such commit; is it pushed?"
+        )
+    return os.fsdecode(result.stdout)
+
+
+IGNORE_FILE = ".warrenerignore"
+
+_MAX_IGNORE_BYTES = 64 * 1024
+_ALWAYS_EXCLUDED = (
+    ".git",
+    ".hg",
+    ".ssh",
+    ".env",
+    ".env.*",
+    ".warrener",
+    "__pycache__",
+    ".*_cache",
+    "submit.key",
+)
+_EXCLUDED_DIR_MARKERS = ("pyvenv.cfg", "dispatch.key", "keys/dispatch.key")
+"""A directory with one of these files is excluded, because it is a venv or holds an installation's keys or state."""
+
+
+def _ignore_lines(path: Path) -> list[str]:
+    try:
+        return read_bytes(path, _MAX_IGNORE_BYTES).decode(errors="replace").splitlines() if path.is_file() else []
+    except OSError as error:
+        raise InvalidRequestError(f"cannot read {path}: {error.strerror}") from error
+
+
+def list_tree_files(directory: Path, *, skip: Collection[Path] = (), strict: bool = True) -> Iterator[str]:
+    """Yield the relative paths of the files below a directory that neither git nor `.warrenerignore` ignores.
+
+    Args:
+        directory: The directory.
+        skip: Subdirectories to leave out.
+        strict: Whether it is an error if git ignores the whole directory, or cannot say what it ignores.
+    """
+    lines = _ignore_lines(directory / IGNORE_FILE)
+    patterns = [*_ALWAYS_EXCLUDED, *(line.strip().rstrip("/") for line in lines if not line.startswith("#"))]
+    ignored, pending = set[str](), [directory]
+    with nullcontext() if strict else suppress(InvalidRequestError):
+        ignored = list_git_ignored(directory)
+    while pending:
+        for path in pending.pop().iterdir():
+            name = str(path.relative_to(directory))
+            if (
+                name in ignored
+                or path in skip
+                or _is_excluded(name, patterns)
+                or any((path / marker).exists() for marker in _EXCLUDED_DIR_MARKERS)
+            ):
+                continue
+            if path.is_dir() and not path.is_symlink():
+                pending.append(path)
+                # The outer repository does not report ignored files inside a nested one.
+                if os.path.lexists(path / ".git"):
+                    ignored |= {f"{name}/{inner}" for inner in list_git_ignored(path)}
+            else:
+                yield name
+
+
+def _is_excluded(name: str, patterns: Sequence[str]) -> bool:
+    basename = PurePosixPath(name).name
+    return any(fnmatchcase(name if "/" in pattern else basename, pattern.removeprefix("/")) for pattern in patterns)

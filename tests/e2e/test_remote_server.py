@@ -1,0 +1,119 @@
+"""A user with a token runs pipelines on a server that may not read their directory."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.reference.files.installation import Installation, Options
+
+Warrener = Callable[..., str]
+
+WORDS = """
+workflow: words
+params: {genome: {type: file, default: genome.bin}}
+publish: [total.txt, sum.txt, staged]
+tasks:
+  count:
+    for_each: texts/{name}.txt
+    inputs: texts/{{ name }}.txt
+    outputs: counts/{{ name }}.txt
+    shell: python3 bin/count.py < {{ inputs }} > {{ outputs }}
+  total:
+    inputs: counts/*.txt
+    outputs: total.txt
+    shell: awk '{n += $1} END {print n}' {{ inputs }} > {{ outputs }}
+  sum:
+    outputs: sum.txt
+    shell: sha256sum {{ params.genome }} > sum.txt
+  copy:
+    stage: [{from: "file:texts/", to: staged/}]
+"""
+FUNCTIONS = """
+from pathlib import Path
+from warrener import task, workflow
+
+@task(outputs=["upper.txt"])
+def shout(path: Path) -> int:
+    return Path("upper.txt").write_text(path.read_text().upper())
+
+@workflow(publish=["upper.txt"])
+def loud(path: Path = Path("texts/a.txt")) -> int:
+    return shout(path)
+"""
+
+
+@pytest.fixture(scope="module")
+def installation() -> Iterator[Installation]:
+    with Installation(Options(server="remote")) as started:
+        yield started
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    files = {
+        "words.yaml": WORDS,
+        "loud.py": FUNCTIONS,
+        "texts/a.txt": "one two\n",
+        "texts/b.txt": "three\n",
+        "bin/count.py": "import sys, words\nprint(len(words.split(sys.stdin.read())))",
+        "bin/words.py": "split = str.split",
+        "genome.bin": "acgt",
+        "token.txt": "wrn_" + "0a" * 24,
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    return tmp_path
+
+
+@pytest.fixture
+def warrener(installation: Installation, project: Path) -> Warrener:
+    def run(command_line: str, exit_code: int = 0) -> str:
+        (command := installation.start(command_line.split(), project)).wait()
+        assert command.exit_code == exit_code, command.output
+        return command.output
+
+    return run
+
+
+def test_pipeline_uploads_what_it_needs_and_publishes_locally(warrener: Warrener, project: Path) -> None:
+    (project / "large.bin").write_bytes(genome := os.urandom(17 * 2**20))
+    assert "Results: results/" in warrener("run words.yaml -p genome=large.bin")
+    results = project / "results"
+    assert (results / "sum.txt").read_text() == f"{hashlib.sha256(genome).hexdigest()}  large.bin\n"
+    assert [(results / name).read_text() for name in ("total.txt", "staged/a.txt")] == ["3\n", "one two\n"]
+
+    (project / "texts/b.txt").write_text("three four\n")
+    (results / "total.txt").write_text("my notes")
+    assert "texts/b.txt differs from what was uploaded" in warrener("rerun last --from total", 2)
+    assert re.search(r"count\[b\] +will run: texts/b.txt changed", warrener("run words.yaml -n -p genome=large.bin"))
+    output = warrener("rerun last --with words.yaml --watch")
+    assert "Uploading" not in output
+    assert "moved your version of total.txt" in output
+    assert (results / "total.txt").read_text() == "4\n"
+    assert [path.read_text() for path in project.glob(".warrener/backups/*/total.txt")] == ["my notes"]
+
+
+def test_python_workflow_gets_the_file_of_its_argument(warrener: Warrener, project: Path) -> None:
+    assert "Returned: 6" in warrener("run loud.py -p path=texts/b.txt")
+    assert (project / "results/upper.txt").read_text() == "THREE\n"
+
+
+@pytest.mark.slow
+def test_deployment_keeps_its_files(warrener: Warrener, project: Path) -> None:
+    warrener("deploy words.yaml")
+    assert "is unchanged" in warrener("deploy words.yaml")
+    (project / "texts/a.txt").unlink()
+    warrener("trigger words")
+    warrener("status last --watch")
+    assert (project / "results/total.txt").read_text() == "3\n"
+
+
+def test_directory_with_a_token_is_not_uploaded(warrener: Warrener) -> None:
+    assert "token.txt contains a Warrener token" in warrener("submit words.yaml --dir .", 2)
