@@ -293,6 +293,10 @@ async def _add_shared_objects(site: TwoProjects) -> None:
     await site.store.transact(write)
     await site.call("admin", "POST /circuits/external:lims/pause", {"reason": ADMIN_MARKER})
     succeeded, failed, _, waiting = site.run_ids[PROJECT]
+    digest = hashlib.sha256(b"[]").hexdigest()  # This is an empty manifest.
+    await site.call(
+        "owner", "POST /uploads/chunks", {"chunks": [{"digest": digest, "size_bytes": 2, "content": "W10="}]}
+    )
     verbose = {"workflow": "verbose", "tasks": {"work": {"argv": ["seq", "300000"]}}}
     site.names |= {
         "verbose_run": await site.submit(verbose, "succeeded"),
@@ -303,6 +307,6 @@ async def _add_shared_objects(site: TwoProjects) -> None:
         "worker": worker.name,
         "backfill": await site.new_backfill(),
         "dead_letter": await site.new_dead_letter(),
-        "digest": hashlib.sha256(b"code").hexdigest(),
+        "digest": digest,
         "static": get_static_version(),
     }

@@ -177,9 +177,7 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
     tasks = [task for body in bodies if isinstance(body.get("tasks"), dict) for task in body["tasks"].values()]
     jobs = {repr(task | {"needs": None}): task for task in tasks if isinstance(task, dict) and is_job(task)}.values()
     words = {word for job in jobs for word in iter_mentioned_paths(job)}
-    maps = (task.get("for_each") for task in tasks if isinstance(task, dict))
-    lists = (for_each.get("over") if isinstance(for_each, dict) else for_each for for_each in maps)
-    globs = (get_glob_path(text) for text in lists if isinstance(text, str) and text.isprintable() and is_glob(text))
+    globs = map(get_glob_path, filter(None, map(_get_written_glob, tasks)))
     words.update(CommandWord(glob) for glob in globs if not glob.startswith("/"))
     stages = [task["stage"] for task in tasks if isinstance(task, dict) and isinstance(task.get("stage"), list)]
     staged = [item.get("to") for items in stages for item in items if isinstance(item, dict)]
@@ -193,6 +191,13 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
             if not is_written and not (word.is_fragment and (directory / match).is_dir()):
                 found.add(word.text)
     return sorted(found)
+
+
+def _get_written_glob(task: Json) -> str | None:
+    """Return the glob in the `for_each` of a task as it is written, which need not be valid."""
+    for_each = task.get("for_each") if isinstance(task, dict) else None
+    text = for_each.get("over") if isinstance(for_each, dict) else for_each
+    return text if isinstance(text, str) and text.isprintable() and is_glob(text) else None
 
 
 class DirectoryUse(NamedTuple):
@@ -341,9 +346,8 @@ class _KnownRun:
         for task in self.templates:
             if (glob := self._get_glob(task.n)) is not None and (glob.directory or not glob.in_run):
                 yield to_star_pattern(glob.pattern)
-            elif glob is None and task.is_unresolved and (fields := task.spec.get("for_each", {}).get("glob")):
-                patterns = (to_star_pattern(to_stars(one)) for one in self._parser.render(fields["pattern"], {}))
-                yield from (pattern for pattern in patterns if fields.get("directory") and pattern.strip("*/"))
+            elif glob is None and (text := _get_written_glob(self._definition.definition["tasks"].get(task.name))):
+                yield from filter(lambda path: path.strip("*/") and path[0] != "/", [get_glob_path(text)])
             for item in self.list_items(task.n) if task.kind is TaskKind.STAGE else ():
                 transfers = self.render(task, item).get("items", ())
                 urls = (str(transfer.get("from")) for transfer in transfers if isinstance(transfer, dict))

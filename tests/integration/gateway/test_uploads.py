@@ -159,7 +159,7 @@ async def test_upload_that_was_cut_short_continues(
         assert await send_chunk(raw, DATA, 0, 300_000) == {"missing": {DIGEST: 300_000}, "rejected": {}}
     (directory / "lib/data").write_bytes(bytes(300_000) + DATA[300_000:])  # To send the start again would be an error.
     await client.upload(upload, on_progress=messages.append)
-    assert (await client.find_missing_uploads([DIGEST]), messages[0]) == ({}, "Uploading 1 file: 300 kB of 525 kB")
+    assert (await client.find_missing_uploads([DIGEST]), messages[0]) == ({}, "Uploading 1 file: 300.0 kB of 525.3 kB")
 
 
 async def test_wrong_upload_does_not_block_the_right_one(

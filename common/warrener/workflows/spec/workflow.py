@@ -242,7 +242,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
     problems.extend(
         ValidationProblem(("params", name, "default"), f"the path is relative, but {NO_DIRECTORY_MESSAGE}")
-        for name, param in (params.items() if header.directory is None else ())
+        for name, param in (() if header.directory or (header.code and header.code.directory) else params.items())
         if param.type == "file"
         and isinstance(param.default, str)
         and not (param.default.startswith("/") or is_url(param.default))
