@@ -106,7 +106,9 @@ def test_python_workflow_gets_the_file_of_its_argument(warrener: Warrener, proje
 
 
 @pytest.mark.slow
-def test_deployment_keeps_its_files(warrener: Warrener, project: Path) -> None:
+def test_deployment_keeps_its_files(installation: Installation, warrener: Warrener, project: Path) -> None:
+    promote = ["admin", "projects", "set-member", "lab", "ada", "maintainer"]
+    installation.start(promote, project, WARRENER_TOKEN=installation._server_env["WARRENER_TOKEN"]).wait()
     warrener("deploy words.yaml")
     assert "is unchanged" in warrener("deploy words.yaml")
     (project / "texts/a.txt").unlink()
