@@ -22,7 +22,7 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, ValidationInfo, field_validator
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
-from warrener.config.base import PRESETS, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
+from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
