@@ -102,7 +102,7 @@ async def test_digest_gives_no_access_to_another_project(fleet: Fleet) -> None:
     fleet.add_task({}, Entry("stolen", "file", 0o644, 0, 6, digest))
     with pytest.raises(NotFoundError, match="no longer stored"):
         await fleet.download("stolen")
-    assert (await run_files.get_directory(RUN, fleet.gateway)).lost.paths == ["stolen"]
+    assert (await run_files.get_run_directory(RUN, fleet.gateway)).lost.paths == ["stolen"]
 
 
 async def test_run_with_more_layers_than_fit_into_a_message(fleet: Fleet) -> None:
@@ -115,7 +115,7 @@ async def test_run_with_more_layers_than_fit_into_a_message(fleet: Fleet) -> Non
 async def test_directory_links_to_the_store_and_is_restored_after_edits(fleet: Fleet) -> None:
     remote = Entry("far", "file", 0o644, 0, 5, hashlib.sha256(b"far").hexdigest(), store="hpc")
     fleet.add_task({"a/b": b"1", "c": b"2"}, remote)
-    view = await run_files.get_directory(RUN, fleet.gateway)
+    view = await run_files.get_run_directory(RUN, fleet.gateway)
     assert (view.remote.paths, view.remote.size_bytes) == (["far"], 5)
     directory = Path(view.path)
     (directory / "c").unlink()
@@ -123,7 +123,7 @@ async def test_directory_links_to_the_store_and_is_restored_after_edits(fleet: F
     (directory / "a").rename(outside := fleet.site.root / "outside")
     (outside / "mine").touch()
     (directory / "a").symlink_to(outside)
-    await run_files.get_directory(RUN, fleet.gateway)
+    await run_files.get_run_directory(RUN, fleet.gateway)
     assert (read_directory(directory), [*read_directory(outside)]) == ({"a/b": "1", "c": "2"}, ["b", "mine"])
 
 

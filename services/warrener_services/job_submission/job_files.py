@@ -204,8 +204,13 @@ class JobFiles:
     async def _resolve(self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter) -> _Resolved:
         upstream, upload = await batch.files.load(query.layers), await batch.files.load_upload(spec.code)
 
+        direct = {layer.task for layer in query.layers if layer.is_direct}
+        if not spec.inputs:  # The entries of a merged map have the numbers of its items.
+            manifests = await batch.files.load_manifests({layer.manifest for layer in query.layers if layer.is_direct})
+            direct |= {entry.task for found in manifests.values() for entry in found.entries.values() if entry.tag}
+
         def resolve() -> tuple[JobInputs, Path | None, dict[str, str], str | None]:
-            project_dir, direct = self.get_project_dir(spec), {layer.task for layer in query.layers if layer.is_direct}
+            project_dir = self.get_project_dir(spec)
             resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
             inputs = resolver.resolve(is_private=project_dir is None, direct=direct, is_fast=query.is_fast)
             outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import Phase, given, settings
@@ -20,6 +21,7 @@ from tests.support.sampling import case_count
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener_plugins.provenance.collector import RECORD_LIMITS
 
 pytestmark = pytest.mark.expensive
 
@@ -196,7 +198,7 @@ def test_edit_in_the_run_directory_reaches_no_job(harness: CacheHarness, env: An
         file.write("?")
     os.utime(path, ns=(stats.st_atime_ns, stats.st_mtime_ns))
     tasks["b"]["env"] = {"CHANGED": "1"}
-    assert harness.run(tasks).keys() == {"a[recreate]", "b"}
+    assert harness.run(tasks).keys() == {"a", "b"}
     assert harness.get_output_path("b").read_text() == expected
 
 
@@ -250,11 +252,13 @@ def test_provenance_links_tasks_by_their_files(harness: CacheHarness) -> None:
     harness.run(PIPELINE)
     harness.run(PIPELINE)  # Cached tasks have files too.
     crate = {item["@id"]: item for item in harness.client.get_provenance(harness.last_run)["@graph"]}
-    index, align = (crate[crate[f"#control/{name}"]["object"][0]["@id"]] for name in ("index", "align"))
-    assert [crate[file["@id"]]["name"] for file in align["object"]] == ["data/A", "index"]
+    index, align = (crate[crate[f"#control/{name}"]["object"][-1]["@id"]] for name in ("index", "align"))
+    assert [crate[file["@id"]]["name"] for file in align["object"]] == ["data/B", "index"]
     assert align["object"][1:] == index["result"]
     assert crate[index["object"][0]["@id"]]["identifier"] == f"sha256:{hashlib.sha256(b'1').hexdigest()}"
     assert len(harness.client.get_provenance(harness.last_run, "prov-json")["wasGeneratedBy"]) == 7
+    with patch.dict(RECORD_LIMITS, files=3):
+        assert "omits files beyond 3" in str(harness.client.get_provenance(harness.last_run))
 
 
 def test_helpers_are_invisible(harness: CacheHarness) -> None:
@@ -329,15 +333,16 @@ def test_dry_run_predicts_that_deleted_temporary_outputs_are_created_again(harne
         "a": ("run", "b needs its temporary output"),
         "b": ("run", "data/A changed"),
     }
-    assert harness.run(tasks).keys() == {"a[recreate]", "b"}
+    assert harness.run(tasks).keys() == {"a", "b"}
     assert harness.client.get_status(harness.last_run).cached == 0
 
 
 def test_dry_run_agrees_with_a_run_whose_manifests_are_merged(harness: CacheHarness) -> None:
-    tasks = {"m": step("m/{{ item }}", for_each=[*range(101)]), "all": step("all", inputs=["m/*"])}
+    tasks = {"m": step("m/{{ item }}", for_each=[*range(33)], temporary=True), "all": step("all", inputs=["m/*"])}
+    tasks["undeclared"] = step("other", needs=["m"])
     harness.run(tasks)
     assert {task.action for task in harness.dry_run(tasks).values()} == {"cached"}
-    assert len(harness.client.list_files(harness.last_run, "m")) == 101
+    assert harness.get_output_path("other").read_text() == harness.get_output_path("all").read_text()
 
 
 def test_dry_run_omits_the_task_that_publishes(harness: CacheHarness) -> None:

@@ -119,7 +119,7 @@ def test_secrets_and_tokens_are_redacted(events_harness: EventsHarness) -> None:
 
 def test_export_of_large_run_states_what_is_omitted(events_harness: EventsHarness, run: str) -> None:
     whole = str(entities(events_harness, run)).count("@id")
-    for what in [*RECORD_LIMITS]:
+    for what in RECORD_LIMITS.keys() - {"files"}:  # Its jobs have none.
         with patch.dict(RECORD_LIMITS, {what: int(what != "derivations")}):
             crate = entities(events_harness, run)
         assert f"omits {what} beyond" in crate["./"]["creativeWorkStatus"]

@@ -222,7 +222,7 @@ def update(
 @runs_group.command()
 def download(
     run: RunArgument,
-    path: Annotated[str, typer.Argument(help="A file or a directory in the run directory.")],
+    path: Annotated[str, typer.Argument(help="A file or a directory among the run's outputs.")],
     *,
     output: Annotated[
         Path | None, typer.Option("--output", "-o", metavar="PATH", help="Where to put the copy. Default: its name.")

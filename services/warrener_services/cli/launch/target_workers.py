@@ -158,11 +158,17 @@ class TargetWorkers:
         from warrener.worker.targets import create_provider
         from warrener_services.job_submission.factory import open_executor
 
-        name = get_queue_target(task_queue) or ""
+        is_local_glob = request.glob is not None and not str(request.glob["pattern"]).startswith("/")
+        name = "" if is_local_glob else get_queue_target(task_queue) or ""
         if name in self._running and (executor := self._running[name].executor) is not None:
             return await executor.examine_jobs(request, env)
         own = self._settings.dump_target_settings() if name == self._settings.default_target else None
         values = self._unregistered.get(name) or own or self._read(name)
+        if values and not values.get("target_name") and (stored := self._read(name)):
+            values = {
+                **values,
+                "target": stored["target"],
+            }  # With its directory known, a host is contacted only if needed.
         try:
             settings = self._build_settings(values) if values else self._local_settings
             async with create_provider(settings) as provider:

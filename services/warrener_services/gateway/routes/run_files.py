@@ -75,7 +75,7 @@ async def get_file_page(
 
 
 @router.get("/directory", summary="Show a run's files in its directory")
-async def get_directory(run: RunIdParam, gateway: GatewayDep) -> RunDirectoryView:
+async def get_run_directory(run: RunIdParam, gateway: GatewayDep) -> RunDirectoryView:
     """Bring the run directory at the run's site up to date, and return its path. No content is copied."""
     reader = await _open_run(gateway, run)
     if not reader.layers:

@@ -219,7 +219,8 @@ async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: 
 async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
     client, fetch, stored = ui_server.client, ui_server.fetch, f".values/{'d' * 64}"
     file = {"$type": "file", "value": {"$type": "stored", "value": "d" * 64, "format": "file", "name": "a.txt"}}
-    tasks = {"file": {"shell": f"mkdir -p {stored}; echo rows > {stored}/a.txt; false"}, "day": {"argv": ["false"]}}
+    tasks = {"file": {"argv": ["false"]}, "day": {"argv": ["false"]}}
+    tasks["writer"] = {"shell": f"mkdir -p {stored}; echo rows > {stored}/a.txt"}
     run = (await client.submit({"workflow": "w", "tasks": tasks})).id
     await wait_for_run(client, run, "failed")
     for name, output in (("file", file), ("day", {"$type": "date", "value": "2026-12-30"})):
