@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.run_files import get_run_dir, read_directory
 from tests.support.terminal import Terminal
 from warrener import Client, WorkflowBuilder
 
@@ -65,13 +66,15 @@ def test_run_follows_branches_maps_and_failure_handlers(terminal: Terminal, clie
 
 def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -> None:
     wf = WorkflowBuilder("steered")
-    first = wf.task("first", shell="until test -e go; do sleep 0.1; done; echo 1 >> ran")
+    directory = terminal.directory
+    first = wf.task(
+        "first", shell=f"cd {directory}; touch started; until test -e go; do sleep 0.1; done; echo 1 >> ran"
+    )
     second = wf.task("second", needs=[first], shell="test -e fixed")
     wf.task("third", needs=[second], argv=["true"])
     run = client.submit(wf)
     assert "is paused" in terminal.check_output("pause", run.id, "--reason", "lunch")
-    directory = terminal.directory / "state/site/runs" / run.id
-    while not directory.exists():
+    while not (directory / "started").exists():
         assert client.get_status(run.id, wait_s=5).state == "running"
     (directory / "go").touch()
     while client.get_task(run.id, "first").state != "succeeded":
@@ -148,17 +151,18 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
 
 def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:
     wf = WorkflowBuilder("listed")
-    names = wf.task("list", shell="seq -f photo-%g.png 30000 > names")
+    (source := terminal.directory / "source").write_text("".join(f"photo-{n}.png\n" for n in range(1, 30_001)))
+    names = wf.task("list", shell=f"cp {source} names")
     each = {"lines": "names", "made_by": names, "batch": 15_000}
     wf.task("each", for_each=each, argv=["touch", wf.item[0]])
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
     assert "2/2 done" in terminal.check_output("status", run.id)
-    directory = terminal.directory / "state/site/runs" / run.id
-    (directory / "names").write_text("new.png")
-    terminal.check_output("rerun", run.id, "--from", "each", "--fresh-items")
+    assert [file.name for file in client.list_files(run.id)] == ["names", "photo-1.png", "photo-15001.png"]
+    source.write_text("new.png")
+    terminal.check_output("rerun", run.id, "--from", "list", "--fresh-items")
     assert run.wait(60).state == "succeeded"
-    assert {file.name for file in directory.glob("*.png")} == {"photo-1.png", "photo-15001.png", "new.png"}
+    assert [*read_directory(get_run_dir(client, run.id))] == ["names", "new.png"]
 
 
 WITH_CODE = """\

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.scheduler_harness import SchedulerHarness, call, memory_store
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
@@ -17,12 +18,9 @@ from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import AttemptRef, WorkerName
 from warrener.db.base import Store
-from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import FullLogPage
-from warrener.targets.local import LocalTarget
 from warrener_services.gateway import full_logs
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.job_submission.executor import JobExecutor
 
 
 @pytest.fixture
@@ -47,19 +45,19 @@ async def test_full_log_is_available_while_job_runs_and_after_receipt(
 ) -> None:
     scheduler = FakeScheduler()
     await scheduler.listen()
-    site = SiteLayout("s1", tmp_path)
-    executor = JobExecutor(LocalTarget(site.attempts_dir), tmp_path, site=site, worker=WorkerName("w1"))
+    worker = JobExecutorHarness(tmp_path, "w1")
+    site, executor = worker.site, worker.executor
     clock = DatabaseSyncedClock(SystemClock(), None)  # type: ignore[arg-type]
     gateway = GatewayContext(store, MemoryBroker(scheduler.broker.node), clock, Random(2), "gateway-1")
     gateway.shards = 1
     async with asyncio.timeout(100), WorkerHarness(scheduler, executor, site, clock=SystemClock()):
-        script = "echo first; while [ ! -e go ]; do sleep 0.05; done; seq 1 300000"
+        script = f"echo first; while [ ! -e {tmp_path}/go ]; do sleep 0.05; done; seq 1 300000"
         dispatch = scheduler.make_dispatch(0, body={"argv": ["/bin/sh", "-c", script]})
         await scheduler.send_dispatches(dispatch)
         await scheduler.grant(await scheduler.next_claims())
         await scheduler.next_logs()
         assert await read_full_stdout(gateway, "w1", dispatch.ref) == "first\n"
-        (site.get_run_dir(dispatch.run) / "go").touch()
+        (tmp_path / "go").touch()
         await scheduler.send_receipts(await scheduler.next_report())
         await wait_until(lambda: not site.attempts_dir.joinpath(dispatch.ref.file_name).exists())
         assert (await read_full_stdout(gateway, "w1", dispatch.ref)).split() == ["first", *map(str, range(1, 300_001))]

@@ -25,8 +25,12 @@ from warrener.api.login import is_page_path
 from warrener.client.async_client import AsyncClient
 from warrener.db.store import open_store
 from warrener.db.tables import runs
+from warrener.files import workspace
+from warrener.files.manifest import Entry, Manifest
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.files import Layer
 from warrener_services.gateway.app import _build_app, _load_plugin_routers
+from warrener_services.gateway.routes import run_files
 from warrener_services.gateway.routes.runs import ListRunsRequest
 from warrener_services.gateway.web.app import get_web_app
 from warrener_services.gateway.web.login import PUBLIC_STATIC_FILES
@@ -236,14 +240,16 @@ async def test_headers_of_pages_files_and_api(browser: httpx.AsyncClient) -> Non
 
 
 async def test_files_of_runs_are_never_active_content(
-    client: AsyncClient, browser: httpx.AsyncClient, tmp_path: Path
+    client: AsyncClient, browser: httpx.AsyncClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run, settings = await client.submit(WORKFLOW), make_settings(tmp_path)
     async with open_store(settings.store_url) as store:
         await store.transact(lambda tx: tx._connection.execute(runs.update().values(site=settings.site)))
-    (directory := SiteLayout(settings.site, settings.site_dir).get_run_dir(run.id)).mkdir(parents=True)
-    for name in ("a.html", "a.svg", "a.js"):
-        (directory / name).write_text("<script>alert(1)</script>")
+    files = workspace.open_store(SiteLayout(settings.site, settings.site_dir), "default")
+    script, names = b"<script>alert(1)</script>", ("a.html", "a.svg", "a.js")
+    manifest = Manifest(Entry(name, "file", 0o644, 0, len(script), files.add_bytes(script)) for name in names)
+    monkeypatch.setattr(run_files, "list_run_layers", lambda *_: [Layer(0, files.add_bytes(manifest.to_bytes()))])
+    for name in names:
         headers = (await browser.get(f"/api/v1/runs/{run.id}/files/{name}", headers=NAVIGATION)).headers
         assert (headers["Content-Type"], headers["X-Content-Type-Options"]) == ("application/octet-stream", "nosniff")
         assert headers["Content-Disposition"].startswith("attachment;")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -89,6 +90,8 @@ class CacheHarness(EventsHarness):
         return {attempt.task_name: self.get_task(attempt.run, attempt.n).cache_miss for attempt in ran}
 
     def execute(self, attempts: list[Dispatch]) -> None:
+        # The scheduler compares when a file was missed and when it was recreated.
+        self.now += timedelta(milliseconds=1)
         for attempt in attempts:
             worker = self.job_worker if attempt.task_kind == "job" else self.worker
             grant = attempt if attempt.token else self.grant(worker, attempt)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
+from warrener.core.task_states import TaskState
 from warrener.messages.files import Layer, parse_task_files
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.workflows.planning.map_items import list_followed_maps, may_be_stored_list
@@ -88,6 +89,11 @@ def list_run_layers(tx: Transaction, run: RunId) -> list[Layer]:
     """Return the outputs of all succeeded tasks and items of a run, in dependency order."""
     if not (found := tx.tasks.list_committed_files(run)):
         return []
-    positions = DependencyGraph.from_rows(tx.tasks.list_top_level(run), tx.tasks.list_top_level_needs(run)).positions
-    ordered = sorted((positions.get(n if parent is None else parent, -1), n, text) for n, parent, text in found)
+    rows = tx.tasks.list_top_level(run)
+    positions = DependencyGraph.from_rows(rows, tx.tasks.list_top_level_needs(run)).positions
+    # A map that is rerun keeps the rows of its earlier items.
+    started = {row.n for row in rows if row.state is not TaskState.WAITING}
+    items = {m.n: range(m.first, m.first + m.size) for m in tx.maps.list_with_items(run) if m.n in started}
+    current = ((n if of is None else of, n, text) for n, of, text in found if of is None or n in items.get(of, ()))
+    ordered = sorted((positions[task], n, text) for task, n, text in current)
     return [Layer(n, manifest) for _, n, text in ordered if (manifest := parse_task_files(text).outputs)]

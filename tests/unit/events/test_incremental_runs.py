@@ -334,7 +334,8 @@ def test_dry_run_predicts_that_deleted_temporary_outputs_are_created_again(harne
         "b": ("run", "data/A changed"),
     }
     assert harness.run(tasks).keys() == {"a", "b"}
-    assert harness.client.get_status(harness.last_run).cached == 0
+    status = harness.client.get_status(harness.last_run)
+    assert (status.state, status.cached) == ("succeeded", 0)
 
 
 def test_dry_run_agrees_with_a_run_whose_manifests_are_merged(harness: CacheHarness) -> None:

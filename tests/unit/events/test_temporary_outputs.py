@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator
-from datetime import timedelta
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -85,12 +84,6 @@ class Pipelines(CacheHarness):
     def rerun(self, *tasks: str) -> Pipelines:
         self.send_command(self.last_run, "rerun", tasks=[*tasks])
         return self
-
-    def execute(self, attempts: list[Dispatch]) -> None:
-        self.now += timedelta(
-            milliseconds=1
-        )  # The scheduler compares when a file was missed and when it was recreated.
-        super().execute(attempts)
 
     def list_outputs(self) -> dict[str, Path]:
         """Return where the store keeps each output of the last run, or would if it had not been deleted."""

@@ -228,7 +228,7 @@ async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
     await wait_for_run(client, run, "succeeded")
 
     page = await fetch(f"/runs/{run}?view=outputs")
-    assert {*list_texts(page, "#output-rows .fill")} == {"a.txt", '"2026-12-30"'}
+    assert {*list_texts(page, "#output-rows .fill")} == {"a.txt", '"2026-12-30"', '{"exit_code":0}'}
     link = get_link(page, "#output-rows .fill a")
     assert get_link(await fetch(build_task_path(run, "file")), "#output .link-list a") == link
     assert (await ui_server.http.get(get_link(await fetch(link), "#files a[download]"))).text == "rows\n"

@@ -1,0 +1,44 @@
+"""A dry run sees what a run of the same command would, wherever its jobs run."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.servers.sshd import SshServer
+from tests.support.terminal import Terminal
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def write_workflow(directory: Path, **tasks: object) -> None:
+    (directory / "w.yaml").write_text(json.dumps({"workflow": "w", "tasks": tasks}))
+
+
+def test_dry_run_uses_the_variables_of_its_own_command(tmp_path: Path) -> None:
+    write_workflow(tmp_path, a={"shell": "echo seed $SEED | tee out", "outputs": ["out"]})
+    terminal = Terminal.create(tmp_path, SEED="server")
+    with terminal.run_up():
+        for _ in range(2):
+            assert terminal.run("run", "w.yaml", SEED="1").returncode == 0
+        assert "seed 1" in terminal.check_output("logs", "last/a")  # The second run has only a cached result.
+        assert "0 to run, 1 cached" in terminal.run("run", "w.yaml", "--dry-run", SEED="1").stdout
+        assert "$SEED changed" in terminal.run("run", "w.yaml", "--dry-run", SEED="2").stdout
+
+
+def test_dry_run_reads_the_files_of_a_target_whose_worker_is_not_running(tmp_path: Path, sshd: SshServer) -> None:
+    (project := tmp_path / "project").mkdir()
+    (source := tmp_path / "a.in").write_text("1" * 5_000_000)
+    inputs = [f"{tmp_path}/{{{{ name }}}}.in"]
+    copy = {"for_each": f"{tmp_path}/{{name}}.in", "inputs": inputs, "outputs": ["{{ name }}.out"]}
+    write_workflow(project, copy=copy | {"shell": "cp {{ inputs }} {{ outputs }}"})
+    terminal = Terminal.create(project, WARRENER_SSH=str(sshd.client), WARRENER_TARGET_PYTHON=sys.executable)
+    command = ("run", "w.yaml", f"--target=ssh://127.0.0.1:{sshd.port}{tmp_path}/there")
+    assert "1 to run" in terminal.check_output(*command, "--dry-run")
+    assert "Left on the target" in terminal.check_output(*command)
+    assert "0 to run, 1 cached" in terminal.check_output(*command, "--dry-run")
+    source.write_text("2")
+    assert "a.in changed" in terminal.check_output(*command, "--dry-run")
