@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from tests.support.terminal import WARRENER, Terminal
+from tests.support.waiting import wait_until_sync
 from warrener.client.resuming import RunStarter, StartedRun
 from warrener.client.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
 from warrener.client.run_summary import summarize_run
@@ -135,6 +136,7 @@ def test_same_command_resumes_with_its_own_limit(client: Client, project: Projec
     first = start(jobs=1)
     first.alive.close() if is_killed else first.interrupt()
     assert client.get_status(first.run.id).state == ("running" if is_killed else "cancelled")
+    (project.directory / "source.txt").touch()
     second = start(jobs=3)
     assert second.notices == [f"Resuming run {first.run.id} of gated."]
     project.open_gate()
@@ -142,14 +144,37 @@ def test_same_command_resumes_with_its_own_limit(client: Client, project: Projec
     assert (run.state, run.max_parallel, project.first_task_runs) == ("succeeded", 3, 1)
 
 
-def test_changed_source_starts_new_run_and_stops_abandoned_one(client: Client, project: Project, start: Any) -> None:
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_resuming_repeats_task_whose_source_changed(project: Project, start: Any, is_killed: bool) -> None:
     first = start()
-    first.alive.close()
+    first.alive.close() if is_killed else first.interrupt()
     (project.directory / "source.txt").write_text("two")
     second = start()
-    assert second.run.id != first.run.id
-    assert "is not resumed, because source.txt has changed" in second.notices[0]
-    assert client.get_status(first.run.id).state == "cancelled"
+    assert (second.run.id, project.first_task_runs) == (first.run.id, 2)
+    assert second.notices[-1] == "Finished work is repeated, because source.txt changed (read by first)."
+
+
+def test_changed_source_of_running_task_is_noticed(client: Client, project: Project, server: Path) -> None:
+    wait = f"until [ -e {project.root}/gate ]; do sleep 0.05; done"
+    command = f"cp source.txt out; mkdir -p {project.root}/begun; {wait}"
+    workflow = project.load_text(f"publish: [out]\ntasks:\n  copy: {{outputs: out, shell: '{command}'}}\n")
+    with RunStarter(RunFollower(client), workflow, server, {}) as killed:
+        run = killed.start().id
+        wait_until_sync((project.root / "begun").is_dir)
+    (project.directory / "source.txt").write_text("two")
+    with RunStarter(RunFollower(client), workflow, server, {}) as starter:
+        assert starter.start().id == run
+        project.open_gate()
+        client.get_run(run).wait()
+    assert (project.directory / "results/out").read_text() == "two"
+
+
+def test_changed_source_leaves_run_of_live_command_alone(client: Client, project: Project, start: Any) -> None:
+    first = start()
+    (project.directory / "source.txt").write_text("two")
+    second = start()
+    assert "is not resumed, because source.txt changed" in second.notices[0]
+    assert (second.run.id != first.run.id, client.get_status(first.run.id).state) == (True, "running")
 
 
 def test_run_is_resumed_through_symlink_to_its_project(project: Project, start: Any) -> None:
@@ -307,7 +332,7 @@ def test_signal_stops_job_and_same_command_resumes(project: Project, number: int
     project.open_gate()
     resumed = terminal.check_output("run", *args)
     assert resumed.startswith("Resuming run ")
-    assert ": 2 ran, 0 cached.\nRun directory: .warrener/" in resumed
+    assert ": 2 ran, 0 cached.\n" in resumed
     assert "exit_code" not in resumed
     assert project.first_task_runs == 1
 
@@ -356,7 +381,7 @@ def test_detached_run_survives_interruption_of_command_that_follows_it(project: 
         process.send_signal(signal.SIGINT)
         assert f"Run {run} continues" in process.communicate()[0]
     project.open_gate()
-    assert ": 2 ran, 0 cached.\nRun directory: .warrener/" in terminal.check_output("status", run, "--watch")
+    assert ": 2 ran, 0 cached.\n" in terminal.check_output("status", run, "--watch")
 
 
 @pytest.mark.slow

@@ -378,11 +378,18 @@ class BulkCommandResult(ResponseModel):
     )
 
 
+class ChangedInputs(ResponseModel):
+    """The tasks whose results a rerun would not keep, because their inputs have changed."""
+
+    summary: LongString = Field(default="", description="Names the first few changes. Empty if there are none.")
+
+
 class RunCommandResponse(RunView):
     """The state of a run in response to a command. If `pending` is set, the command has not been executed yet."""
 
     pending: LongString = Field(default="", description="Why the command has not been executed yet. Empty if it has.")
     ticket: LongString = Field(default="", description="The ID of the command in the run's audit log.")
+    changes: LongString = Field(default="", description="For a rerun, the changed inputs that make more tasks run.")
 
 
 class RunDetailView(RunView):

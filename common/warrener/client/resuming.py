@@ -1,10 +1,9 @@
 """Decides whether a command starts a new run or continues an earlier one, and stops abandoned runs.
 
 The server holds what is needed to find a run again. A run has one tag for the workflow's directory, and one for its
-*work*: the definition, which includes the digest of the code, and the parameters. Its idempotency key adds a digest of
-the source files' metadata and the ID of the previous run of the same work. Identical commands therefore compute the
-same key, even on different hosts, and the server creates one run for them. A digest of the inputs in buckets is a
-third tag, and not part of the key, because a failure to list them must not look like a change.
+*work*: the definition, which includes the digest of the code, and the parameters. Its idempotency key adds the ID of
+the previous run of the same work. Identical commands therefore compute the same key, even on different hosts, and the
+server creates one run for them. The server also checks whether the files that a run has read have changed.
 
 The server cannot know whether a command is still alive, so that one fact is local. While a command follows a run, it
 holds a shared lock on an empty file that is named after the run's key. The kernel releases the lock however the command
@@ -45,10 +44,9 @@ from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
-from warrener.workflows.sources import find_publish_url, list_source_files, list_source_urls
+from warrener.workflows.sources import find_publish_url
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
-_SourceFiles = dict[str, tuple[int, int, int] | None]
 
 
 def submit_workflow(client: Client, workflow: LoadedWorkflow, notify: Callable[[str], None], **options: Any) -> Run:
@@ -137,30 +135,6 @@ def _digest(*values: object) -> str:
     return hashlib.blake2b(json.dumps(values, sort_keys=True, default=str).encode(), digest_size=8).hexdigest()
 
 
-def _stat_sources(workflow: LoadedWorkflow) -> _SourceFiles:
-    """Return the size, modification time and change time of each source file, or `None` if it is missing."""
-    found: _SourceFiles = {}
-    directory = workflow.directory.resolve()  # Another command may reach the project through a symlink.
-    for path in list_source_files(workflow.definition, workflow.params):
-        name = os.path.relpath(path, directory)
-        try:
-            status = path.stat()
-        except OSError:
-            found[name] = None
-        else:
-            # Unlike the modification time, the change time cannot be preserved by a copy.
-            found[name] = (status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-    return found
-
-
-def _build_objects_tag(urls: Sequence[str]) -> str:
-    """Return the tag for the current versions of some objects, or an empty string if they cannot be listed."""
-    from warrener.client.object_versions import list_object_versions
-
-    versions = list_object_versions(urls)
-    return "" if versions is None else f"objects:{_digest(versions)}"
-
-
 @dataclass(frozen=True)
 class StartedRun:
     """The run that does a command's work. `is_new` is false if an earlier run is being continued."""
@@ -209,8 +183,6 @@ class RunStarter:
         is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
         self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
         self._nonce = secrets.token_hex(8)
-        self._objects_tag: str | None = None
-        """See `_build_objects_tag`. It is `None` if the workflow reads no objects."""
         self._run: RunView | Run | None = None
         """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
 
@@ -231,26 +203,27 @@ class RunStarter:
             detach: Whether the run is to continue without this command.
         """
         if destination := find_publish_url(self._workflow.definition, self._workflow.params):
-            from warrener.client.object_versions import check_publish_bucket
+            from warrener.client.publish_bucket import check_publish_bucket
 
             check_publish_bucket(destination)
-        sources = _stat_sources(self._workflow)
-        if urls := list_source_urls(self._workflow.definition, self._workflow.params):
-            self._objects_tag = _build_objects_tag(urls)
-        prefix = f"{self._place}-{self._work}-{_digest(sources)}-"
         with self._locks.exclusive():
             self._locks.release()
             previous = self._find_latest(f"work:{self._work}")
             while True:
                 is_own = previous is not None and previous.key.endswith(self._nonce)
                 if previous is not None and (is_own or not force) and self._can_continue(previous):
-                    if not (obstacle := self._find_obstacle(previous, sources, prefix)):
-                        return self._continue(previous, jobs, detach=detach)
+                    if not (obstacle := self._find_obstacle(previous) or self._stop_if_changed(previous)):
+                        try:
+                            return self._continue(previous, jobs, detach=detach)
+                        except ConflictError as error:
+                            self._locks.release()
+                            self._client.check_inputs(previous.id)  # If that is impossible, keep the run for later.
+                            obstacle = str(error)
                     self._follower.notify(
                         f"Run {previous.id} is not resumed, because {obstacle}. Cached results are reused."
                     )
                 self._retire_abandoned()
-                key = prefix + (self._nonce if force else previous.id if previous else "first")
+                key = f"{self._place}-{self._work}-{self._nonce if force else previous.id if previous else 'first'}"
                 if (run := self._submit(key, jobs, force=force, detach=detach)).new:
                     return StartedRun(run.id, key, is_new=True)
                 # An identical command on another host was faster. The lock file is not this command's to keep.
@@ -314,13 +287,10 @@ class RunStarter:
         is_unreported = run.state == RunState.SUCCEEDED and self._locks.get_follower(run.key) is not Follower.UNKNOWN
         return not run.is_finished or is_interrupted(run) or is_unreported
 
-    def _find_obstacle(self, run: RunDetailView, sources: _SourceFiles, key_prefix: str) -> str:
+    def _find_obstacle(self, run: RunDetailView) -> str:
         """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
-        if not run.key.startswith(key_prefix):
-            return f"{_describe_change(sources, run)} since it started"
-        is_certain = self._can_compare_objects(run)
-        if self._objects_tag not in (None, *run.tags) and (is_certain or run.is_finished):
-            return f"its inputs in a bucket {'have' if is_certain else 'may have'} changed"
+        if changes := self._find_changed_uploads(run):
+            return changes
         # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
         is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
         if is_new_target and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
@@ -333,8 +303,29 @@ class RunStarter:
                 return "some of the results that it had published are gone"
         return ""
 
-    def _can_compare_objects(self, run: RunDetailView) -> bool:
-        return bool(self._objects_tag) and any(tag.startswith("objects:") for tag in run.tags)
+    def _find_changed_uploads(self, run: RunDetailView) -> str:
+        """Name the source files that differ from those that were uploaded for a run, which its workers cannot tell."""
+        client, workflow = self._client, self._workflow
+        stored = (
+            {}
+            if client.is_embedded
+            else client.get_workflow(run.workflow, project=run.project, source_run=run.id).definition
+        )
+        if not (code := stored.get("code") or {}).get("directory"):
+            return ""
+        from warrener.client.uploads import replace_directory
+        from warrener.events.cache_keys import describe_file_change
+
+        _, upload = replace_directory(workflow.definition, [workflow.params], workflow.package)
+        manifests = (client.get_upload(code["digest"], project=run.project), upload.manifest if upload else ())
+        return describe_file_change(*({entry.path: entry.identity for entry in files} for files in manifests))
+
+    def _stop_if_changed(self, run: RunDetailView) -> str:
+        """Stop an abandoned run whose inputs have changed, so that it can be rerun. For any other run, name them."""
+        if self._is_interrupted(run) or not (changes := self._client.check_inputs(run.id)):
+            return ""
+        self._retire_abandoned()
+        return "" if self._is_interrupted(run) else changes
 
     def _continue(self, run: RunDetailView, jobs: int | None, *, detach: bool) -> StartedRun:
         run = self._run = self._client.get_status(run.id, max_tasks=0)
@@ -348,16 +339,12 @@ class RunStarter:
             self._follower.notify(f"Resuming run {run.id} of {run.workflow}{self._describe_target(run.target)}.")
         else:
             self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
-        if self._objects_tag is not None and not self._can_compare_objects(run):
-            self._follower.notify(
-                "warning: this host cannot check whether the run's inputs in a bucket have changed; "
-                f"if they have, run `warrener cancel {run.id}` and repeat the command"
-            )
         if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
             self._client.throttle(run.id, jobs or MAX_PARALLEL)
         if run.is_finished and run.state == RunState.CANCELLED:
             try:
-                self._client.rerun(run.id, reason="its command was repeated")
+                if changes := self._client.rerun(run.id, reason="its command was repeated").changes:
+                    self._follower.notify(f"Finished work is repeated, because {changes}.")
             except ConflictError:
                 if self._client.get_status(run.id, max_tasks=0).is_finished:
                     raise  # Otherwise, a command on another host has resumed the run.
@@ -370,7 +357,6 @@ class RunStarter:
         if not detach:
             self._locks.hold(key)  # This comes first, because the command may be killed during the submission.
         tags = [*self._options.get("tags", ()), f"dir:{self._place}", f"work:{self._work}"]
-        tags += [self._objects_tag] if self._objects_tag else []
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
         run = self._run = submit_workflow(self._client, self._workflow, self._follower.notify, **options)
@@ -407,12 +393,3 @@ class RunStarter:
             self._client.get_run(run.id).wait()
         for key in keys:
             self._locks.remove(key)
-
-
-def _describe_change(sources: _SourceFiles, run: RunView) -> str:
-    """Name a source file that has changed since a run was accepted, as far as its change time tells."""
-    accepted_ns = run.accepted_at.timestamp() * 1e9
-    changed = sorted(name for name, status in sources.items() if status is None or status[2] > accepted_ns)
-    if not changed:
-        return "its input files have changed"
-    return f"{changed[0]} and {len(changed) - 1:,} more have changed" if changed[1:] else f"{changed[0]} has changed"

@@ -75,7 +75,7 @@ def run_to_end(
 ) -> Iterator[FinishedRun]:
     """Run a workflow until it has ended, on the configured, running or embedded server.
 
-    An unfinished run of the same definition, parameters and source files is continued instead of starting a new one.
+    An unfinished run of the same definition and parameters is continued instead of starting a new one.
     Ctrl-C, SIGTERM and SIGHUP stop the run's tasks, unless it is detached or another command is following it.
 
     Args:

@@ -207,6 +207,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     skip = blocking(_CombinedClientApi.skip)
     approve = blocking(_CombinedClientApi.approve)
     drive = blocking(_CombinedClientApi.drive)
+    check_inputs = blocking(_CombinedClientApi.check_inputs)
     throttle = blocking(_CombinedClientApi.throttle)
     list_run_completions = blocking(_CombinedClientApi.list_run_completions)
     list_dependencies = blocking(_CombinedClientApi.list_dependencies)

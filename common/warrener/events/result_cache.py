@@ -27,6 +27,7 @@ _MIN_RETENTION = timedelta(hours=1)
 
 
 FORCED_REASON = "it is forced to run"
+CHANGED_OUTPUTS_REASON = "its outputs in the workflow's directory were changed or deleted"
 
 
 def find_miss_reason(
@@ -45,7 +46,7 @@ def find_miss_reason(
         project_outputs: See `InputDigests`.
     """
     if entry is not None and project_outputs not in (None, parse_task_files(entry.files).output_digest):
-        return "its outputs in the workflow's directory were changed or deleted"
+        return CHANGED_OUTPUTS_REASON
     if entry is not None:
         return None if ttl is None or now - entry.at < ttl else "its cached result has expired"
     previous = tx.events.get_latest_result(task_id)

@@ -47,19 +47,19 @@ class DependencyGraph:
     def __init__(
         self, tasks: Mapping[int, Mapping[str, Json]], edges: Iterable[Edge], final_tasks: Collection[int]
     ) -> None:
-        self._needs: dict[int, dict[int, bool]] = {n: {} for n in sorted(tasks)}
+        self.needs: dict[int, dict[int, bool]] = {n: {} for n in sorted(tasks)}
         """The upstream tasks of each task, each with whether it is followed item by item."""
         for upstream, n, condition in sorted(edges, key=lambda edge: edge[:2]):
             if n in tasks and upstream in tasks:
-                self._needs[n][upstream] = condition == ON_EACH
+                self.needs[n][upstream] = condition == ON_EACH
         for n, fields in tasks.items():  # Such a map needs no edge of its own if another one already orders it.
             for link in list_followed_maps(fields):
                 if link["of"] in tasks:
-                    self._needs[n].setdefault(link["of"], True)
+                    self.needs[n].setdefault(link["of"], True)
         self._final_tasks, self.maps = set(final_tasks), {n for n, fields in tasks.items() if fields}
         self.readers: dict[int, str] = {}
         self.reader_numbers: dict[int, int | None] = {}
-        order = sorted(TopologicalSorter(self._needs).static_order(), key=self._final_tasks.__contains__)
+        order = sorted(TopologicalSorter(self.needs).static_order(), key=self._final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
 
     @classmethod
@@ -72,7 +72,7 @@ class DependencyGraph:
 
     def list_upstream(self, task: int) -> list[UpstreamTask]:
         """Return the tasks whose outputs a task gets. The outputs of later ones replace those of earlier ones."""
-        direct = self._needs.get(task, {})
+        direct = self.needs.get(task, {})
         is_whole: dict[int, bool] = {}
         pending = [(need, not is_each) for need, is_each in direct.items()]
         if task in self._final_tasks:
@@ -81,7 +81,7 @@ class DependencyGraph:
             n, whole = pending.pop()
             if n not in is_whole or whole > is_whole[n]:
                 is_whole[n] = whole
-                pending += ((need, whole or not is_each) for need, is_each in self._needs[n].items())
+                pending += ((need, whole or not is_each) for need, is_each in self.needs[n].items())
         return [UpstreamTask(n, is_whole[n], n in direct) for n in sorted(is_whole, key=self.positions.__getitem__)]
 
 

@@ -75,10 +75,14 @@ class InputQuery(MessageModel):
 
     n: int
     job: dict[str, Json]
-    """The rendered spec of the job."""
+    """The rendered spec of the job, or that of a stage task."""
     layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
     is_fast: bool = False
     """Whether the size and modification time of an absolute input stand for its content."""
+    time_s: float | None = None
+    """Asks only for a `change` since this Unix time, at which the task ended or, if it is running, was dispatched."""
+    recorded: TaskFiles | None = None
+    """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
 
 
 class InputDigests(MessageModel):
@@ -95,6 +99,8 @@ class InputDigests(MessageModel):
     """For a job that writes its outputs in the workflow's directory, the `content_digest` of what is there now."""
     missing: list[int] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
+    change: MessageText = ""
+    """What has changed since the task read its inputs, if anything."""
     problem: MessageText = ""
     is_task_error: bool = False
     """Whether `problem` would make the job fail, as a missing input does."""

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 from pydantic import ValidationError
 
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, TaskFailedError
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import TaskKind
@@ -48,12 +48,6 @@ _MAX_ALWAYS_PLANNED_TASKS = 1_000
 _PATH_FIELDS = ("inputs", "shell", "argv", "args")
 _MAX_SUB_WORKFLOW_CALLS = 100
 """The number of different calls of sub-workflows that are examined, because each one has to be planned."""
-
-
-def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]) -> list[Path]:
-    """Return the absolute paths of the files among `list_sources`, sorted and without duplicates."""
-    entries = list_sources(definition, params)
-    return sorted({Path(definition.directory or "/", entry.path) for entry in entries if entry.kind == "file"})
 
 
 def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> list[Entry]:
@@ -93,13 +87,6 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
     return [*found.values()]
 
 
-def list_source_urls(definition: WorkflowDefinition, params: Mapping[str, Json]) -> list[str]:
-    """Return the sorted URLs in object stores that a run would read, with `*` for the parts that are not known yet."""
-    if "://" not in json.dumps([definition.definition, dict(params)], default=str):
-        return []
-    return sorted({url for run in _iter_runs(definition, params) for url in run.iter_read_urls() if _is_object(url)})
-
-
 def find_publish_url(definition: WorkflowDefinition, params: Mapping[str, Json]) -> str | None:
     """Return the URL to which a run would publish, if any, with `*` for the parts that are not known yet."""
     publish = definition.definition.get("publish")
@@ -108,14 +95,6 @@ def find_publish_url(definition: WorkflowDefinition, params: Mapping[str, Json])
     ):
         return None
     return next(next(_iter_runs(definition, params)).iter_publish_urls(), None)
-
-
-def _is_object(url: str) -> bool:
-    from warrener.transfers.base import TRANSFERS, ObjectStoreTransfer
-
-    with suppress(InvalidRequestError):
-        return issubclass(TRANSFERS.load(url.partition(":")[0]), ObjectStoreTransfer)
-    return False
 
 
 def find_missing_inputs(
@@ -403,19 +382,6 @@ class _KnownRun:
             # An entry that names an existing file for another item is not misspelled.
             message = _describe_missing(name, directory, suggest=location not in matched)
             yield ValidationProblem((*self._prefix, *location), message)
-
-    def iter_read_urls(self) -> Iterator[str]:
-        """Yield the URLs among inputs, globs and the sources of stage tasks, with `*` for each unknown value."""
-        for task in self.templates:
-            if (glob := self._get_glob(task.n)) is not None and is_url(glob.pattern):
-                yield to_star_pattern(glob.pattern)
-            texts = task.spec.get("inputs", ()) if task.kind is TaskKind.JOB else ()
-            if task.kind is TaskKind.STAGE:
-                texts = [str(item.get("from")) for item in task.spec.get("items", ()) if isinstance(item, dict)]
-            for text in texts:
-                for item in self.list_items(task.n) if TEMPLATE_OPEN in text else [{}]:
-                    self._parser.eval_budget = TemplateCostBudget()
-                    yield from filter(is_url, map(to_stars, self._parser.render(text, item)))
 
     def iter_publish_urls(self) -> Iterator[str]:
         """Yield the destination of `publish` if it is a URL, with `*` for each unknown value."""

@@ -11,7 +11,7 @@ import hashlib
 import json
 import os
 import time
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -31,10 +31,10 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import has_scheme
 from warrener.files.manifest import FileView, is_selected
 from warrener.files.relay import RelayedStore
-from warrener.files.run_files import SiteFiles
+from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
-from warrener.messages.files import FILES_FIELD, FilesRequest
+from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError
@@ -50,8 +50,10 @@ from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ReadItemFileSpec
 from warrener.workflows.published_outputs import PublishResult, describe_publication
+from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
@@ -187,12 +189,25 @@ class StageExecutor:
         run = TaskDirectoryTransfer(assignment, files)
         try:
             if FILES_FIELD in dispatch.body:
-                return await files.handle(FilesRequest.model_validate(dispatch.body[FILES_FIELD]))
-            return await self._execute(assignment, run)
+                if not (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:
+                    return await files.handle(request)
+                return [{"n": one.n, "digest": await self._hash_sources(one.job, files)} for one in request.queries]
+            # The digest comes first, so that a later change is noticed. For a glob, that is before its first page.
+            digest = "" if dispatch.body.get("item_count") else await self._hash_sources(dispatch.body, files)
+            output = await self._execute(assignment, run)
+            if digest:
+                assignment.files = (assignment.files or TaskFiles())._replace(input_digest=digest)
         except OSError as error:
             raise TaskFailedError(FailureCause.STAGE, f"cannot access the run's files: {error}") from error
         finally:
             await run_in_thread(run.remove_outgoing)
+        return output
+
+    async def _hash_sources(self, body: Mapping[str, Json], files: RunFiles) -> str:
+        if not list_sources(body):
+            return ""
+        reader = SourceReader(await run_in_thread(LocalAccess.from_settings, self._settings), files.local.digests)
+        return await hash_sources(body, reader, self._transfers.get_object_store)
 
     async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
         dispatch, report_wait = assignment.dispatch, partial(_report_wait, assignment)

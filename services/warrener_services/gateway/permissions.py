@@ -115,6 +115,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/runs/{run}/tasks/{name}/logs/text": VIEW_OBJECT,
     "POST /api/v1/runs/{run}/cancel": CHANGE_RUN,
     "POST /api/v1/runs/{run}/rerun": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/check-inputs": CHANGE_RUN,
     "POST /api/v1/runs/{run}/skip": CHANGE_RUN,
     "POST /api/v1/runs/{run}/throttle": CHANGE_RUN,
     "POST /api/v1/runs/{run}/approve": CHANGE_RUN,

@@ -30,6 +30,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
+from warrener.events.cache_keys import describe_file_change
 from warrener.files.base import JobHost, MissingContentError, WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, open_delivery
 from warrener.files.directory_store import DigestMismatchError
@@ -54,7 +55,9 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader, list_job_words
 from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
@@ -77,6 +80,7 @@ class _Resolved(NamedTuple):
     inputs: JobInputs
     digests: InputDigests
     project_dir: Path | None
+    parts: dict[str, str]
 
 
 class _Batch:
@@ -151,7 +155,7 @@ class JobFiles:
         for query in queries:
             try:
                 with translate_os_errors("cannot read the job's inputs"):
-                    found = (await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)).digests
+                    found = await self._answer(batch, query, report_wait)
             except MissingContentError as error:
                 found = InputDigests(n=query.n, missing=error.tasks[:MAX_MISSING_TASKS])
             except (TaskFailedError, ValidationError) as error:
@@ -201,11 +205,49 @@ class JobFiles:
         files = self.open(dispatch, report_wait)
         return _Batch(dispatch, files, SourceReader(self.access, files.local.digests), env)
 
-    async def _resolve(self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter) -> _Resolved:
-        upstream, upload = await batch.files.load(query.layers), await batch.files.load_upload(spec.code)
+    async def _answer(self, batch: _Batch, query: InputQuery, report_wait: WaitReporter) -> InputDigests:
+        if query.time_s is None:
+            return (await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)).digests
+        try:
+            change = await self._find_change(batch, query, query.time_s)
+        except TaskFailedError as error:  # A source is missing or no longer allowed, so a new run would fail too.
+            if error.cause not in (FailureCause.ERROR, FailureCause.REJECTED):
+                raise
+            change = str(error)
+        return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
 
+    async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float) -> str:
+        """Say how the inputs of a task have changed, given the same upstream outputs, or return nothing."""
+        if (recorded := query.recorded) is not None and (sources := list_sources(query.job)):
+            digest = await hash_sources(query.job, batch.reader, self._url_inputs.get_transfer)
+            subject = f"the list of the files that match {sources[0]}" if "glob" in query.job else " or ".join(sources)
+            return "" if digest == recorded.input_digest else f"{subject} changed"
+        spec = JobSpec.model_validate(query.job)
+        is_in_project = await run_in_thread(self.get_project_dir, spec) is not None
+        changes = ChangeFinder(spec, time_s, is_in_project=is_in_project, is_local=self.host.is_local)
+        if recorded is None:
+            upload = None if is_in_project else await batch.files.load_upload(spec.code)
+            return await run_in_thread(changes.find_newer_source, self.access, upload)
+        manifests = await batch.files.load_manifests([recorded.inputs] if recorded.inputs else [], are_inputs=True)
+        if recorded.inputs and not manifests:
+            return "the list of its inputs is no longer stored"
+        before = changes.by_name(manifests.get(recorded.inputs, ()))
+        upstream = Manifest(entry._replace(path=name) for name, entry in before.items() if entry.task != NO_TASK)
+        now = await self._resolve(batch, spec, query, lambda _: None, upstream)
+        old, new = await run_in_thread(changes.compare, before, changes.by_name(now.inputs.entries), now.parts)
+        if _hash(sorted(new.items())) == recorded.input_digest:
+            return ""
+        return describe_file_change(old, new) or "a program, a variable or an object that it uses changed"
+
+    async def _resolve(
+        self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter, given: Manifest | None = None
+    ) -> _Resolved:
+        """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run already."""
+        upstream, upload = await batch.files.load(query.layers), await batch.files.load_upload(spec.code)
         direct = {layer.task for layer in query.layers if layer.is_direct}
-        if not spec.inputs:  # The entries of a merged map have the numbers of its items.
+        if given is not None:
+            upstream, direct = FileView([(NO_TASK, given)]), {entry.task for entry in given}
+        elif not spec.inputs:  # The entries of a merged map have the numbers of its items.
             manifests = await batch.files.load_manifests({layer.manifest for layer in query.layers if layer.is_direct})
             direct |= {entry.task for found in manifests.values() for entry in found.entries.values() if entry.tag}
 
@@ -237,7 +279,7 @@ class JobFiles:
         digests = InputDigests(
             n=query.n, digest=_hash(sorted(parts.items())), parts=_group(parts), project_outputs=outputs
         )
-        return _Resolved(inputs, digests, project_dir)
+        return _Resolved(inputs, digests, project_dir, parts)
 
     def _explain_absence(self, paths: Sequence[str]) -> str:
         """Return a hint if one of the absolute paths that a remote host lacks exists on this one. This blocks."""

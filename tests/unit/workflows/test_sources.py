@@ -24,8 +24,9 @@ from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.sources import list_source_files
+from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 FILES = {
     "plot.py": "import style, os\nfrom lib import axes", "style.py": "", "lib/axes.py": "", "lib/unused.py": "",
@@ -48,10 +49,12 @@ def save(project: Path, tasks: dict[str, Any], **top: Any) -> Path:
     return project / "w.yaml"
 
 
-def list_sources(project: Path, tasks: dict[str, Any], **top: Any) -> list[str]:
-    return [
-        str(path.relative_to(project)) for path in list_source_files(load_workflow(save(project, tasks, **top)), {})
-    ]
+def list_sources(project: Path, tasks: dict[str, Any]) -> list[str]:
+    """Return the files that the last task gets from the project."""
+    task = load_workflow(save(project, tasks)).plan({}, run=RUN).tasks[-1]
+    body = resolve_spec(task.spec, {}, eval_budget=TemplateCostBudget()) if task.is_unresolved else task.spec
+    resolver = InputResolver(JobSpec(**body), FileView(), SourceReader(LocalAccess(trusts_workflows=True), None))
+    return [entry.path for entry in resolver.resolve().entries if entry.kind == "file"]
 
 
 def find_problems(project: Path, tasks: dict[str, Any], **top: Any) -> list[str]:
@@ -74,30 +77,9 @@ def find_problems(project: Path, tasks: dict[str, Any], **top: Any) -> list[str]
     ({"shell": "train --from data/"}, ["data/A.fq", "data/B.fq"]),
     ({"shell": "ls . ./ .. * .warrener results results/old; mkdir lib"}, []),
     ({"shell": "ls data out.txt", "inputs": ["data/A.fq"], "outputs": ["out.txt"]}, ["data/A.fq"]),
-    ({"shell": "cat data/{{ item }}.fq", "for_each": ["B"]}, ["data/B.fq"]),
-    ({"shell": "true", "for_each": "data/{s}.fq", "inputs": "data/{{ s }}.fq"}, ["data/A.fq", "data/B.fq"]),
 ])  # fmt: skip
 def test_source_files_of_job(project: Path, job: dict[str, Any], expected: list[str]) -> None:
     assert list_sources(project, {"t": job}) == expected
-
-
-def test_staged_files_and_matches_of_for_each_are_sources(project: Path) -> None:
-    tasks = {
-        "copy": {"stage": [{"from": "file:{{ params.dir }}/", "to": "in/"}, {"from": "in/x", "to": "file:out.txt"}]},
-        "each": {"for_each": "data/{sample}.fq", "shell": "echo {{ sample }}"},
-    }
-    found = list_sources(project, tasks, params={"dir": "lib"})
-    assert found == ["data/A.fq", "data/B.fq", "lib/axes.py", "lib/unused.py"]
-
-
-def test_produced_file_is_not_a_source_and_sub_workflows_share_directory(project: Path) -> None:
-    tasks = {
-        "a": {"outputs": "out.txt", "shell": "true"},
-        "b": {"inputs": "out.txt", "shell": "cat out.txt"},
-        "c": {"workflow": "inner", "params": {"f": "conf.yaml"}},
-    }
-    inner = {"params": {"f": {"type": "file"}}, "tasks": {"t": {"shell": "cat {{ params.f }}"}}}
-    assert list_sources(project, tasks, workflows={"inner": inner}) == ["conf.yaml"]
 
 
 @given(st.text(st.characters(exclude_characters="\0", codec="utf-8"), min_size=1, max_size=20), st.text(max_size=20))
@@ -234,17 +216,6 @@ def test_invalid_publish_is_rejected(publish: Any, message: str) -> None:
         plan_publish(publish)
 
 
-@pytest.mark.parametrize("job", [
-    {"for_each": "data/{s}.fq", "inputs": ["out.txt", "data/{{ s }}.fq"], "shell": "true"},
-    {"for_each": "tasks.first.output", "inputs": "data/{{ item }}.fq", "shell": "true"},
-    {"for_each": "tasks.first.output", "shell": "cat data/{{ item }}.fq"},
-    {"shell": "cat data/{{ tasks.first.output }}.fq"},
-])  # fmt: skip
-def test_sources_include_what_a_task_may_read_after_another_task(project: Path, job: dict[str, Any]) -> None:
-    tasks = {"first": {"outputs": "out.txt", "shell": "true"}, "t": job}
-    assert list_sources(project, tasks) == ["data/A.fq", "data/B.fq"]
-
-
 @pytest.mark.parametrize(("output", "expected"), [("data", ["C"]), ("data/*.fq", ["C"]), ("data/C.fq", [*"ABC"])])
 def test_glob_of_produced_files_ignores_left_over_source_files(project: Path, output: str, expected: list[str]) -> None:
     tasks = {"split": {"outputs": output, "shell": "true"}, "t": {"for_each": "data/{s}.fq", "shell": "true"}}
@@ -273,12 +244,3 @@ def test_template_error_that_parameters_cause_is_reported_with_its_line(project:
     (problem,) = find_problems(project, {"t": {"shell": "echo {{ 1 // params.n }}"}}, params={"n": 0})
     assert problem.startswith("w.yaml:6: tasks.t.shell: ")
     assert find_problems(project, {"t": {"shell": "echo {{ run.logical_time | date('%Y') }}"}}) == []
-
-
-@pytest.mark.parametrize("pattern", ["in/*.txt", "{{ params.dir }}/*", "PROJECT/in/*", "file://PROJECT/in/*"])
-def test_matches_of_a_sensor_are_sources_of_the_job_that_reads_them(project: Path, pattern: str) -> None:
-    (project / "in").mkdir()
-    (project / "in/x.txt").touch()
-    awaits = [{"file": pattern.replace("PROJECT", str(project))}]
-    task = {"awaits": awaits, "inputs": "{{ awaited[0].files }}", "shell": "cat {{ inputs }}"}
-    assert list_sources(project, {"a": task}, params={"dir": "in"}) == ["in/x.txt"]

@@ -15,6 +15,7 @@ from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineV
 from warrener.api.runs import (
     ArchivedRunView,
     BulkCommandResult,
+    ChangedInputs,
     DryRunView,
     RunCommandResponse,
     RunDetailView,
@@ -284,6 +285,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         only stored so far, the response's `pending` field explains why. In both cases, a later `wait` waits for the new
         result of the run.
 
+        Succeeded tasks whose inputs have changed run again too, unless `skip_downstream` is set. The response's
+        `changes` names those inputs.
+
         With `workflow` or `params`, the run must have finished, and stays as it is. A new, linked run continues it, and
         the response describes that run.
 
@@ -324,6 +328,14 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             workflow=None if workflow is None else load_definition(workflow),
             params=as_dict("params", params),
         )
+
+    async def check_inputs(self, run: str) -> str:
+        """Return a text that names the changed inputs of a run's succeeded and running tasks, or an empty string.
+
+        Raises:
+            ConflictError: If no worker can examine the inputs.
+        """
+        return (await self._post(ChangedInputs, build_path("runs", run, "check-inputs"), {})).summary
 
     async def change(
         self,

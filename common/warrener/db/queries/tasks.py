@@ -428,6 +428,10 @@ class TaskQueries(BaseQueries):
         query = select(tasks.c.n).where(tasks.c.run == ref.run, tasks.c.n < ref.n, tasks.c.name == name)
         return self._connection.scalar(query.order_by(tasks.c.n.desc()).limit(1))
 
+    def get_all_numbers(self, run: RunId) -> dict[str, int]:
+        """Return the numbers of all tasks of a run by name, without the items of replaced lists."""
+        return self._fetch_dict(select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, ~IS_REPLACED))
+
     def list_unfinished(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return the first unfinished tasks of a run that users see."""
         is_unfinished = tasks.c.state.not_in(sorted(FINAL_TASK_STATES))

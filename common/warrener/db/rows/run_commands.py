@@ -30,6 +30,8 @@ class RunCommand:
     """Whether the command is postponed until its run is admitted."""
 
 
+CHANGED_FIELD = "changed"
+"""The field of a `rerun` command with the numbers of the tasks whose inputs have changed."""
 REOPENING_ACTIONS = frozenset({"rerun", "skip"})
 """The actions that reopen a finished run."""
 TICKET_FIELD = "ticket"

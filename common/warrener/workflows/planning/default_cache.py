@@ -99,10 +99,15 @@ def _list_working_needs(
 def _may_have_side_effects(need: TaskSpec, used: TemplateReferences, *, writes_input: bool) -> bool:
     """Return whether a task may depend on an upstream task through something other than a file or a value."""
     if need.kind is TaskKind.STAGE:
-        return not all(map(_is_incoming, need.spec["items"]))
+        return not is_incoming_stage(need.spec)
     if need.kind is TaskKind.ENV or (writes_input and need.spec.get("outputs")):
         return False
     return not ("cache" in need.data and need.name in used.tasks and not need.spec.get("outputs"))
+
+
+def is_incoming_stage(spec: Mapping[str, Json]) -> bool:
+    """Return whether the spec of a stage task, which may be unresolved, only copies files into the run."""
+    return all(map(_is_incoming, spec.get("template", spec).get("items", ())))
 
 
 def _is_incoming(item: Json) -> bool:

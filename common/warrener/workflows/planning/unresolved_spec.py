@@ -59,6 +59,12 @@ def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
     return unresolved_spec
 
 
+def has_fast_inputs(row: TaskRow) -> bool:
+    """Return whether size and time stand for the content of the large files that a job reads in place."""
+    cache = row.parse_spec().get("data", {}).get("cache") if row.templated and '"cache"' in row.spec else None
+    return cache is None or cache["inputs"] == "fast"
+
+
 def build_item_spec(
     unresolved_spec: Mapping[str, Json], item: Json, *, upstream_items: Mapping[str, int] = _EMPTY
 ) -> dict[str, Json]:

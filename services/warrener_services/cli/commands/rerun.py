@@ -72,7 +72,8 @@ def rerun(
 ) -> None:
     """Run failed or selected tasks of a run again.
 
-    Without --from or --only, the failed and cancelled tasks run again, and succeeded tasks keep their results.
+    Without --from or --only, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
+    their inputs have changed.
 
     The run may still be active. With --with or -p, it must have finished, and a new, linked run continues it.
     """
@@ -103,10 +104,9 @@ def rerun(
         )
 
     def describe(run: RunCommandResponse) -> str:
-        is_linked = workflow_file is not None or pairs
-        return (
-            f"Started run {run.id}, which continues {run.continues}." if is_linked else f"Rerunning tasks of {run.id}."
-        )
+        if workflow_file is not None or pairs:
+            return f"Started run {run.id}, which continues {run.continues}."
+        return f"Rerunning tasks of {run.id}.{run.changes and f' Finished work is repeated, because {run.changes}.'}"
 
     if watch:
         from warrener_services.cli.formatting.live_view import watch_run

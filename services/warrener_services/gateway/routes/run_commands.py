@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from warrener.api.runs import (
     ApprovalRequest,
+    ChangedInputs,
     ChangeRunRequest,
     DriveRunRequest,
     RerunRequest,
@@ -27,6 +28,7 @@ from warrener.workflows.planning.generated_tasks import remove_generated_tasks
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener.workflows.spec.params import parse_params, resolve_params
+from warrener_services.gateway.changed_inputs import InputChanges, find_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import (
@@ -55,7 +57,8 @@ router = create_router(prefix="/runs/{run}", tags=["run commands"])
 async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
 
-    If no tasks are named, the failed and cancelled tasks run again, and the succeeded tasks keep their results.
+    If no tasks are named, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
+    their inputs have changed. `skip_downstream` omits that check.
 
     With `workflow` or `params`, the run must have finished, and stays as it is. A new, linked run continues it, and the
     response describes that run.
@@ -71,7 +74,18 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
     }
     if request.fresh_items:
         detail["fresh_items"] = True
-    return await check_and_submit_command(gateway, run, "rerun", request, detail, request.tasks)
+    found, changes = await gateway.read(lambda tx: find_run(tx, run)), InputChanges([], "")
+    if not request.skip_downstream and not check_run_state(found, "rerun"):
+        changes = await find_changed_inputs(gateway, found)
+    response = await check_and_submit_command(gateway, run, "rerun", request, detail | changes.detail, request.tasks)
+    return response.model_copy(update={"changes": changes.summary})
+
+
+@router.post("/check-inputs", summary="Check whether the inputs of a run's tasks have changed")
+async def check_inputs(run: RunIdParam, gateway: GatewayDep) -> ChangedInputs:
+    """Compare what the succeeded and running tasks have read with the current files, as a rerun does. Nothing runs."""
+    found = await gateway.read(lambda tx: find_run(tx, run))
+    return ChangedInputs(summary=(await find_changed_inputs(gateway, found)).summary)
 
 
 async def _start_linked_run(gateway: GatewayContext, prefix: str, request: RerunRequest) -> RunCommandResponse:

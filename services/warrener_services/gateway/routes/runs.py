@@ -42,6 +42,7 @@ from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener.workflows.spec.params import parse_params
 from warrener_services.gateway.audit import add_audit_project
+from warrener_services.gateway.changed_inputs import find_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
@@ -368,13 +369,26 @@ async def cancel_many(
 
 @router.post("/runs/rerun", status_code=202, summary="Rerun the failed and cancelled tasks of several runs")
 async def rerun_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
-    """Rerun the failed and cancelled tasks of several runs. Succeeded tasks keep their results.
+    """Rerun the failed and cancelled tasks of several runs, and the succeeded tasks whose inputs have changed.
 
     The response is sent once all commands are committed in one transaction, without waiting for the schedulers. The
     result for a run that has nothing to rerun contains a `problem`. If a scheduler rejects a command later, the run's
     `audit_log` says why.
     """
-    return await _submit_bulk_command(gateway, "rerun", request, _check_rerun, lambda _: dump_json({"tasks": []}))
+    ids = [] if request.dry_run else await _resolve_run_ids(gateway, request.runs)
+    details, problems = dict[str, str](), dict[str, str]()
+    for run in await gateway.read(lambda tx: [row for row in tx.runs.load(ids).values() if not _check_rerun(tx, row)]):
+        try:
+            current_access.get().check(run.project, run.owner)
+            details[run.id] = dump_json({"tasks": [], **(await find_changed_inputs(gateway, run)).detail})
+        except (ConflictError, ForbiddenError) as error:
+            problems[run.id] = str(error)
+
+    def check(tx: Transaction, run: RunRow) -> str:
+        is_checked = request.dry_run or run.id in details
+        return _check_rerun(tx, run) or ("" if is_checked else problems.get(run.id, f"run {run.id} has just changed"))
+
+    return await _submit_bulk_command(gateway, "rerun", request, check, lambda run: details[run.id])
 
 
 async def _submit_bulk_command(

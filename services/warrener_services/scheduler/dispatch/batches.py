@@ -25,6 +25,7 @@ from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batc
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
+from warrener.workflows.planning.unresolved_spec import has_fast_inputs
 from warrener_services.scheduler.lifecycle.attempt_specs import (
     build_attempt_policy,
     build_attempt_spec,
@@ -177,7 +178,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if claim and row.kind in (TaskKind.JOB, TaskKind.STAGE) and '"code"' in spec:
         own_fields += _serialize_upload_address(tick, row, json.loads(spec))
     if claim and row.kind == TaskKind.JOB:
-        if row.wait_state.input_digest is not None and row.parse_spec()["data"]["cache"]["inputs"] != "fast":
+        if not has_fast_inputs(row):
             own_fields += ',"is_fast":false'
         own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""

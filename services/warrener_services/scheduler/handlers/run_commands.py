@@ -28,6 +28,7 @@ from warrener.core.task_states import (
     TaskTransition,
 )
 from warrener.db.rows.run_commands import (
+    CHANGED_FIELD,
     REOPENING_ACTIONS,
     RunCommand,
     get_operator_cancel_detail,
@@ -348,7 +349,10 @@ def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph | None:
 
 
 def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
-    """Rerun a run's unsuccessful tasks or the named tasks, with or without their downstream tasks."""
+    """Rerun a run's unsuccessful tasks or the named tasks, with or without their downstream tasks.
+
+    The tasks whose inputs the gateway has found changed run again too. They and their downstream tasks use the cache.
+    """
     detail = json.loads(command.detail or "{}")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise InvalidStateError(f"the run is {run.state}")
@@ -371,21 +375,27 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     rerun, partial_maps = (
         add_parent_maps(graph, rerun, skip_downstream=skip_downstream) if named else (rerun, set[int]())
     )
+    # A cancelled run continues as it would have, with cached results.
+    is_resumed = not named and RunState.CANCELLED in (run.state, run.previous_state)
+    fresh = select_fresh_maps(graph, rerun, named) if rerun and detail.get("fresh_items") else set[int]()
+    changed = {*detail.get(CHANGED_FIELD, ())} & graph.rows.keys()
+    forced = set[int]() if is_resumed or (changed and not named) else rerun
+    if changed:
+        fresh |= {n for n in changed if graph.rows[n].for_each}
+        rerun, maps = add_parent_maps(graph, rerun | graph.collect_downstream(changed))
+        partial_maps |= maps
     if not rerun:
         raise InvalidStateError("the run has no failed tasks; name the tasks to rerun, for example with `--from TASK`")
     if skip_downstream:
-        rerun = _expand_isolated_rerun(graph, rerun, named)
+        rerun = forced = _expand_isolated_rerun(graph, rerun, named)
     reject_generators(tick, run, graph, rerun)
-    fresh = select_fresh_maps(graph, rerun, named) if detail.get("fresh_items") else ()
     busy = graph.list_active(rerun)
     if not detail.get("cancel"):
         reject_active_tasks(busy, "wait for it to finish, or stop it first with `--cancel`")
     if not _stop_for_rerun(tick, run, graph, rerun, busy):
         return False  # Try again after the active tasks have stopped.
-    # A cancelled run continues as it would have, with cached results.
-    is_resumed = not named and RunState.CANCELLED in (run.state, run.previous_state)
     reopen_tasks(
-        tick, run, graph, rerun, fresh_maps=fresh, partial_maps=partial_maps, named=named, force=not is_resumed
+        tick, run, graph, rerun, fresh_maps=fresh, partial_maps=partial_maps, named=named | changed, forced=forced
     )
     return True
 

@@ -24,6 +24,7 @@ from warrener.workflows.planning.run_admission import SubmissionPlanner, build_r
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan
+from warrener_services.scheduler.lifecycle.linked_runs import find_continued_child
 from warrener_services.scheduler.lifecycle.loops import repeat_if_needed
 from warrener_services.scheduler.lifecycle.waits import is_forced
 from warrener_services.scheduler.tick.tick import Tick
@@ -191,7 +192,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     child.retry_class, child.target = row.policy.retry_class, parent.target
     if parent.max_parallel is not None:  # The child shares the parent's limit, and needs no lower one of its own.
         child.max_parallel = MAX_PARALLEL
-    child.force = is_forced(tick, row) or None
+    child.force, child.continues = is_forced(tick, row) or None, find_continued_child(tick, row)
     planner = SubmissionPlanner(definition)
     try:
         plan = tick.prepare_plan(planner.plan(child, request.params))

@@ -160,6 +160,14 @@ def prepare_environments_for_rerun(
     return stale
 
 
+def pin_environment(tick: Tick, row: TaskRow, earlier: TaskRow) -> None:
+    """Make an unchanged env task of a linked run provide the packages with which the earlier results were computed."""
+    jobs = (job for _, _, job in tick.tx.tasks.list_successors([earlier.ref]))
+    is_unchanged = not row.templated and _build_spec(row, is_pinned=False) == _build_spec(earlier, is_pinned=False)
+    if is_unchanged and any(job.state is TaskState.SUCCEEDED or job.for_each for job in jobs):
+        tick.tasks.replace_spec(row, dump_json(_build_spec(earlier, is_pinned=True)), templated=False)
+
+
 def _collect_builders(rows: Mapping[int, TaskRow], jobs: Iterable[TaskRow]) -> set[int | None]:
     """Return the numbers of the env tasks of some jobs and map items."""
     return {_get_environment_number(rows[n]) for n in {job.n if job.parent is None else job.parent for job in jobs}}

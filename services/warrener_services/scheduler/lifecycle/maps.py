@@ -589,7 +589,10 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         row.spec, row.templated = EMPTY_SPEC, False
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return
-    tick.make_ready(row, TaskTransition.NEEDS_MET)
+    if tick.runs.read_many({row.run})[row.run].continues is None:
+        tick.make_ready(row, TaskTransition.NEEDS_MET)
+    else:
+        tick.maps.unstarted_items.append(row)
 
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:

@@ -314,7 +314,7 @@ def reopen_tasks(
     partial_maps: Collection[int] = (),
     named: Collection[int] = (),
     keeps_outcome: bool = False,
-    force: bool = False,
+    forced: Collection[int] = (),
 ) -> None:
     """Reopen some tasks of a run, and leave the other tasks as they are.
 
@@ -328,7 +328,7 @@ def reopen_tasks(
         partial_maps: The maps in which only the named items are rerun.
         named: The tasks that an operator named explicitly for the rerun.
         keeps_outcome: Whether the tasks are merely new or have new dependencies, so that the run keeps its outcome.
-        force: Whether the tasks must run even if their results are cached.
+        forced: The tasks that must run even if their results are cached. This includes their items and child runs.
     """
     rows, needs = graph.rows, graph.needs
     for n in rerun:
@@ -368,7 +368,7 @@ def reopen_tasks(
         _reset_task(tick, rows[n], unmet[n])
         if run.priority is not None and not keeps_outcome:  # It may have been set after the task had started.
             set_priority(tick, rows[n], run.priority)
-        if force and (rows[n].policy.uses_events or rows[n].kind == TaskKind.WORKFLOW):
+        if n in forced and (rows[n].policy.uses_events or rows[n].kind == TaskKind.WORKFLOW or run.continues):
             tick.tasks.set_flag(rows[n], TaskFlag.FORCED)
     for n, items in graph.group_items_by_map(rerun - dropped_items).items():
         if rows[n].for_each and not (n in relisted and n in rerun):

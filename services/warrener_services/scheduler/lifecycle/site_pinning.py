@@ -198,6 +198,17 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: SiteLocation) -> None:
     tick.state.runs.pin(run.id, run.project, location)
 
 
+def pin_like_run(tick: Tick, row: TaskRow, earlier: RunRow) -> bool:
+    """Pin a task's run to the location of an earlier run if that has workers, and return False if it is elsewhere."""
+    if earlier.location is None:
+        return True
+    if row.run not in tick.state.runs.sites and earlier.location in _list_serving_locations(
+        tick, row.project, [row.task_queue]
+    ):
+        pin_run_to_site(tick, row, earlier.location)
+    return tick.state.runs.sites.get(row.run) in (None, earlier.location)
+
+
 def _list_serving_locations(tick: Tick, project: str, task_queues: Collection[TaskQueue]) -> list[SiteLocation]:
     """Return the sorted locations that have a live worker for a project in every one of these task queues."""
     fleet, served = tick.state.fleet, Counter[SiteLocation]()

@@ -47,6 +47,7 @@ from warrener_services.scheduler.lifecycle.file_requests import (
     send_input_queries,
 )
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
+from warrener_services.scheduler.lifecycle.linked_runs import check_earlier_result, inherit_awaited_values
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
     close_map,
@@ -352,7 +353,8 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
             tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
             return
     if (
-        check_delay_and_approval(tick, row)
+        check_earlier_result(tick, row)
+        and check_delay_and_approval(tick, row)
         and check_upstream_files(tick, row)
         and (not row.templated or check_cache(tick, row))
         and check_helper_environment(tick, row)
@@ -366,6 +368,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
+    inherit_awaited_values(tick, row)
     unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
     if not evaluate_when(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget()):

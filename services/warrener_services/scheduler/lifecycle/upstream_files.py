@@ -91,7 +91,7 @@ def _is_known_root(tick: Tick, task: TaskRow) -> bool:
 
 
 def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
-    graph = _get_graph(tick, ref.run)
+    graph = get_dependency_graph(tick, ref.run)
     upstream = graph.list_upstream(ref.n)
     numbers = [task.n for task in upstream]
     maps, manifests = (
@@ -159,7 +159,7 @@ def _load_manifests(tick: Tick, run: RunId, numbers: Iterable[int]) -> Mapping[i
     return {n: manifest for n, text in texts.items() if (manifest := parse_task_files(text).outputs)}
 
 
-def _get_graph(tick: Tick, run: RunId) -> DependencyGraph:
+def get_dependency_graph(tick: Tick, run: RunId) -> DependencyGraph:
     """Return the dependencies between the tasks of a run, without map items. They are kept until tasks are added."""
     if (graph := tick.state.runs.dependency_graphs.get(run)) is not None:
         return graph

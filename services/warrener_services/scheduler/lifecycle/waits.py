@@ -27,7 +27,12 @@ from warrener.events.topics import compute_short_digest, format_task_key, format
 from warrener.events.wait_conditions import CacheCondition, Condition, dump_conditions
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CHECKING_CACHE, INITIAL_WAIT_STATE, LastAwaitRecord
-from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import (
+    TaskResults,
+    build_context,
+    has_fast_inputs,
+    parse_unresolved_spec,
+)
 from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.tick.tick import Tick
@@ -185,7 +190,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return False
     if key is None:
-        request_input_digests(tick, row, body, is_fast=cache["inputs"] == "fast")
+        request_input_digests(tick, row, body, is_fast=has_fast_inputs(row))
         return False
     condition = CacheCondition(
         key=key.digest,
@@ -284,12 +289,12 @@ def _load_upstream_tickets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
         stored = tick.tx.tasks.load(refs)
         rows = (tick.tasks.get_changed(ref) or stored[ref] for ref in refs)
         tickets[name] = [
-            _get_result_ticket(need) for need in rows if need.state is not TaskState.SKIPPED and not need.for_each
+            get_result_ticket(need) for need in rows if need.state is not TaskState.SKIPPED and not need.for_each
         ]
     return tickets
 
 
-def _get_result_ticket(row: TaskRow) -> str:
+def get_result_ticket(row: TaskRow) -> str:
     """Return the ticket of a task's cache entry, or a value that no other run has if its result is not cached."""
     state = row.wait_state
     ticket = state.cache_hit.ticket if state.cache_hit else state.leader_ticket

@@ -157,6 +157,8 @@ class UnfinishedRuns:
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
     """The results so far of submissions that span several ticks, keyed by message body."""
     dependency_graphs: dict[RunId, DependencyGraph] = field(default_factory=dict)
+    continued_tasks: dict[RunId, tuple[RunId, dict[str, int]]] = field(default_factory=dict)
+    """For each linked run, the run that it continues, and the numbers of that run's tasks by name."""
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
     overdue_drivers: set[RunId] = field(default_factory=set)
     """The runs whose driver is in the grace period after its lease."""
@@ -198,6 +200,8 @@ class UnfinishedRuns:
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)
         self.dependency_graphs.pop(run, None)
+        if continued := self.continued_tasks.pop(run, None):
+            self.dependency_graphs.pop(continued[0], None)
         self.overdue_drivers.discard(run)
         self.cursors.clear(run)
 

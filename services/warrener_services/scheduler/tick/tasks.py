@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any
 
 from warrener.core.ids import RunId, TaskRef
@@ -42,6 +43,8 @@ class TickTasks:
         """The jobs that wait for the digests of their inputs, each with the key of its batch and its query."""
         self.ancestors: dict[TaskRef, Any] = {}
         """The upstream manifests of the maps whose items have needed them in this tick."""
+        self.tickets: dict[tuple[TaskRef, datetime | None], tuple[str, datetime | None]] = {}
+        """The tickets for the results of the dependencies that tasks of linked runs have compared in this tick."""
         self.await_tickets: dict[tuple[RunId, LastAwaitRecord], str] = {}
         """The tickets of the waits for `awaits` conditions that began in this tick. Equal waits share a ticket."""
         self._propagated = self._counted = 0  # Positions in `finished`.

@@ -333,8 +333,8 @@ class Tick:
     def expand(self, run: RunRow, tasks: Iterable[TaskRow], needs: Iterable[DependencyEdge]) -> None:
         """Add all of a run's tasks, or one chunk of them.
 
-        Tasks without dependencies become ready immediately. Those with unrendered templates, a delay or an approval are
-        instead started by a later tick, once they and their successors are committed.
+        Tasks without dependencies become ready immediately. Those with unrendered templates, a delay or an approval,
+        and those of a linked run, are instead started by a later tick, once they and their successors are committed.
         """
         self.runs.mark_dirty(run)
         self.runs.expanded.add(run.id)
@@ -342,7 +342,7 @@ class Tick:
         self.changes.tasks.new_needs.extend(needs)
         for row in tasks:
             self.tasks.new[row.ref] = row
-            if not row.unmet_needs and (row.templated or row.policy.has_start_gate):
+            if not row.unmet_needs and (row.templated or row.policy.has_start_gate or run.continues):
                 row.due_at = self.now
                 self.state.schedule_poll(self.now)
             elif not row.unmet_needs:

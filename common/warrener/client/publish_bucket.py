@@ -1,30 +1,19 @@
-"""Inspects buckets before a run: the versions of its inputs, and the destination of its results."""
+"""Checks before a run that the bucket for its results exists."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
-from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener.transfers.registry import TransferRegistry
 
 T = TypeVar("T")
 _TIMEOUT_S = 30.0
-
-
-def list_object_versions(patterns: Sequence[str]) -> dict[str, str] | None:
-    """Return the version of each object that matches, by URL, or `None` if this host cannot find that out."""
-
-    async def list_versions(transfers: TransferRegistry) -> dict[str, str]:
-        listings = await map_concurrently(lambda url: transfers.get_object_store(url).list_files(url), patterns)
-        return {file.path: file.version for files in listings for file in files}
-
-    return _try_query(list_versions)
 
 
 def check_publish_bucket(url: str) -> None:

@@ -1,0 +1,70 @@
+"""Identifies what a stage task, or the reader of a glob, gets from local files and from buckets.
+
+The task records this digest, as a job records that of its inputs. Reruns and linked runs ask for the current one.
+Files on other hosts are not examined, because that could need a login or a download.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from urllib.parse import unquote
+
+from warrener.core.errors import TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_url, normalize_path
+from warrener.fs.threads import run_in_thread
+from warrener.transfers.base import ObjectStoreTransfer, is_object_url
+from warrener.workflows.glob_items import list_glob_items, list_url_glob_items
+from warrener.workflows.job_inputs import SourceReader, match_source_paths
+from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.spec.task_kinds import StageTaskSpec
+
+
+def list_sources(body: Mapping[str, Json]) -> list[str]:
+    """Return the glob, or the URLs, that the digest for the spec of a stage task covers."""
+    if body.get("glob"):
+        return [body["glob"]["pattern"]]
+    urls = (item["from"] for item in body.get("items", ()))
+    return [url for url in urls if url.startswith("file:") or (is_url(url) and is_object_url(url))]
+
+
+async def hash_sources(
+    body: Mapping[str, Json], reader: SourceReader, get_object_store: Callable[[str], ObjectStoreTransfer]
+) -> str:
+    """Return the digest for the spec of a stage task, or an empty string if the task has no such sources."""
+    versions: list[Json] = []
+    for source in list_sources(body):
+        versions.append(None)
+        with suppress(TaskFailedError, OSError):  # The task itself reports this, unless upstream outputs match.
+            if body.get("glob"):
+                glob = GlobListingSpec.model_validate(body["glob"])
+                versions += await (
+                    list_url_glob_items(glob, get_object_store(source))
+                    if is_url(source)
+                    else run_in_thread(list_glob_items, glob, None, reader.access)
+                )
+            elif source.startswith("file:"):
+                versions += await run_in_thread(partial(_list_local_files, source, body, reader))
+            else:
+                versions += ((file.path, file.version) for file in await get_object_store(source).list_files(source))
+    return hashlib.sha256(json.dumps(versions).encode()).hexdigest()[:32] if versions else ""
+
+
+def get_local_path(url: str) -> str:
+    """Return the path or pattern of a `file:` URL. A relative one is relative to the workflow's directory."""
+    path = unquote(url.removeprefix("file:").removeprefix("//localhost"))
+    return normalize_path(f"/{path.lstrip('/')}" if path.startswith("/") else path)
+
+
+def _list_local_files(url: str, body: Mapping[str, Json], reader: SourceReader) -> list[Json]:
+    spec, path = StageTaskSpec.model_validate(body), get_local_path(url)
+    is_absolute = path.startswith("/")
+    base = Path("/") if is_absolute else reader.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+    matches = sorted(match_source_paths(base, path))
+    entries = (entry for match in matches for entry in reader.list_entries(match, base / match))
+    return sorted((entry.path, reader.add_digest(entry).identity) for entry in entries)

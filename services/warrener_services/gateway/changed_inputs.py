@@ -1,0 +1,149 @@
+"""Finds the tasks of a run whose inputs have changed since they read them. A rerun must not keep their results.
+
+The definition and the parameters of a run never change. The digest of a task's inputs is therefore the only part of its
+key that can, unless an upstream task runs again. Job workers compute the current digests.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from warrener.core.errors import ConflictError, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import get_job_queue
+from warrener.core.task_states import TaskFlag, TaskState
+from warrener.db.base import Transaction
+from warrener.db.rows.run_commands import CHANGED_FIELD
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import WORK_STATES, TaskRow
+from warrener.messages.files import InputQuery, parse_task_files
+from warrener.workflows.planning.task_results import load_task_results
+from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec, resolve_spec
+from warrener.workflows.source_digests import get_local_path
+from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
+from warrener.workflows.templates.filters import TemplateCostBudget
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
+
+_MAX_NAMED_CHANGES = 3
+_STARTED_STATES = (TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED, TaskState.DEFERRED)
+
+
+class _Check(NamedTuple):
+    """A query about a task of `run`. Its `n` is the task to rerun, which may enclose that one."""
+
+    name: str
+    run: RunRow
+    task_queue: str
+    query: InputQuery
+
+
+class InputChanges(NamedTuple):
+    """The numbers of the tasks to rerun, and a text that names the first few changes."""
+
+    tasks: list[int]
+    summary: str
+
+    @property
+    def detail(self) -> dict[str, Json]:
+        """The fields of a `rerun` command that make the scheduler rerun the tasks."""
+        return {CHANGED_FIELD: self.tasks, "changes": self.summary} if self.tasks else {}
+
+
+async def find_changed_inputs(gateway: GatewayContext, run: RunRow) -> InputChanges:
+    """Return the succeeded or running tasks of a run and its child runs that have read something that has changed.
+
+    Raises:
+        ConflictError: If that cannot be determined.
+    """
+    env_id, checks = await gateway.read(lambda tx: (_get_root(tx, run).env_id, [*_iter_checks(tx, run)]))
+    queues = sorted({check.task_queue for check in checks if check.task_queue})
+    fallback = local if (local := get_job_queue(None)) in queues or gateway.local_server or not queues else queues[0]
+    groups: dict[tuple[str, object], list[_Check]] = defaultdict(list)
+    for check in checks:
+        groups[check.task_queue or fallback, check.run.location].append(check)
+    client, changes = SiteFileClient(gateway, run.project, env_id), defaultdict[str, list[_Check]](list)
+    for (task_queue, _), group in groups.items():
+        try:
+            answers = await client.query_inputs([check.query for check in group], task_queue, group[0].run)
+        except NoWorkerError as error:
+            raise _build_error(run, group[0], str(error)) from error
+        for check, answer in zip(group, answers, strict=True):
+            if answer.problem:
+                raise _build_error(run, check, answer.problem)
+            if answer.change:
+                changes[answer.change].append(check)
+    named = [
+        f"{change} (read by {found[0].name}{f' and {len(found) - 1:,} more' if found[1:] else ''})"
+        for change, found in [*changes.items()][:_MAX_NAMED_CHANGES]
+    ]
+    more = [f"and {len(changes) - len(named):,} more"] if len(changes) > len(named) else []
+    return InputChanges(
+        sorted({check.query.n for found in changes.values() for check in found}), "; ".join(named + more)
+    )
+
+
+def _build_error(run: RunRow, check: _Check, problem: str) -> ConflictError:
+    return ConflictError(
+        f"cannot check whether the inputs of {check.name} in run {run.id} have changed: {problem}. Correct that, "
+        "start over with `warrener run --force`, or rerun single tasks without this check with `warrener rerun --only`"
+    )
+
+
+def _get_root(tx: Transaction, run: RunRow) -> RunRow:
+    parent = None if run.parent is None else tx.runs.load([run.parent]).get(run.parent)
+    return run if parent is None else _get_root(tx, parent)
+
+
+def _iter_checks(tx: Transaction, run: RunRow, caller: tuple[int, str] | None = None) -> Iterator[_Check]:
+    """Yield the checks for a run. For a child run, `caller` has the task to rerun and the prefix of the names."""
+    rows = {row.n: row for row in tx.tasks.list_by_run(run.id) if TaskFlag.HELPER not in row.flags and not row.fault}
+    readers = {row.parent: row for row in rows.values() if row.name.endswith("[]")}  # The latest of each map.
+    for n in sorted(rows.keys() & tx.tasks.get_all_numbers(run.id).values()):
+        row = rows[n]
+        target, name = (n, row.name) if caller is None else (caller[0], f"{caller[1]}/{row.name}")
+        if row.policy.is_finally:  # It runs again in any case.
+            continue
+        if row.kind == TaskKind.JOB and row.state in (*_STARTED_STATES, *WORK_STATES) and row.wait_state.awaited:
+            users = [row, *(item for item in rows.values() if item.parent == n)] if row.for_each else [row]
+            yield from (_Check(name, run, "", query) for query in _build_sensor_queries(target, users))
+        if row.for_each and row.state in _STARTED_STATES and n in readers:
+            row = readers[n]
+        elif row.kind == TaskKind.WORKFLOW and row.state in _STARTED_STATES and (child := tx.runs.get_child(row.ref)):
+            yield from _iter_checks(tx, child, (target, name))
+        files, is_job = parse_task_files(row.files), row.kind == TaskKind.JOB
+        recorded = files if row.state is TaskState.SUCCEEDED and files.input_digest else None
+        time = row.finished_at if recorded else row.dispatched_at if is_job and row.state in WORK_STATES else None
+        if time is None:
+            continue
+        with suppress(TaskFailedError):  # An upstream task has run again on its own, and has failed.
+            query = InputQuery(
+                n=target, job=_render(tx, row), is_fast=has_fast_inputs(row), time_s=time.timestamp(), recorded=recorded
+            )
+            yield _Check(name, run, row.task_queue if is_job else "", query)
+
+
+def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQuery]:
+    """Yield a query for new matches of the file sensors of a job or a map, which `users` has with its items."""
+    spec, values = users[0].parse_spec(), json.loads(users[0].wait_state.awaited or "[]")
+    urls = (
+        value["url"]
+        for condition, value in zip(spec.get("data", {}).get("awaits", ()), values, strict=False)
+        if "file" in condition and isinstance(value, dict) and "files" in value
+    )
+    patterns = [get_local_path(url) for url in urls if url.startswith("file:")]
+    if patterns and (times := [time for row in users if (time := row.dispatched_at or row.finished_at)]):
+        directory = {name: value for name, value in spec["template"].items() if name in DIRECTORY_FIELDS}
+        yield InputQuery(n=n, job={"argv": ["true"], "inputs": patterns, **directory}, time_s=min(times).timestamp())
+
+
+def _render(tx: Transaction, row: TaskRow) -> dict[str, Json]:
+    if not (spec := parse_unresolved_spec(row)):
+        return row.parse_spec()
+    results = load_task_results(tx, row.run, spec, eval_budget=TemplateCostBudget())
+    return resolve_spec(spec, results, attempt=max(1, row.attempt), eval_budget=TemplateCostBudget())

@@ -1,0 +1,77 @@
+"""Tells the changes to a job's inputs that a user has made from those that the job may have made itself.
+
+A path that a command or an argument merely names may just as well be an output, as in `sort -o sorted.txt`. If the job
+can write to it, then its deletion and any change while the job ran are attributed to the job. Otherwise a resumed run
+would repeat such a job every time. Declared inputs, scripts, and the files of a private directory always count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from warrener.core.errors import TaskFailedError
+from warrener.core.shell_and_paths import is_url
+from warrener.files.base import UploadedFiles
+from warrener.files.manifest import Entry, FileView, PathPatterns
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflows.job_inputs import InputResolver, SourceReader
+from warrener.workflows.spec.task_kinds import JobSpec
+
+
+class ChangeFinder:
+    """Examines the inputs of one job. The methods block on disk I/O.
+
+    Args:
+        spec: The job.
+        time_s: The Unix time at which it ended or, if it is still running, was dispatched.
+        is_in_project: Whether it works in the workflow's directory.
+        is_local: Whether it runs on this host's file system.
+    """
+
+    def __init__(self, spec: JobSpec, time_s: float, *, is_in_project: bool, is_local: bool) -> None:
+        self._spec, self._time_s, self._is_in_project, self._is_local = spec, time_s, is_in_project, is_local
+        self._declared = PathPatterns(spec.inputs)
+
+    def by_name(self, entries: Iterable[Entry]) -> dict[str, Entry]:
+        """Return entries by the names that they have among the parts of a digest."""
+        return {entry.path.removeprefix(f"{self._spec.directory}/"): entry for entry in entries}
+
+    def compare(
+        self, before: Mapping[str, Entry], now: Mapping[str, Entry], parts: Mapping[str, str]
+    ) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the parts of a finished job's digest with its earlier files, and with the changes of users only."""
+        if any(map(is_url, self._spec.inputs)):  # The downloaded objects count by their URLs instead.
+            before = {name: entry for name, entry in before.items() if name in now or self._may_write(entry)}
+        others = {name: value for name, value in parts.items() if name not in now}
+        old, new = ({name: entry.identity for name, entry in files.items()} for files in (before, now))
+        for name in [name for name in old.keys() | new.keys() if old.get(name) != new.get(name)]:
+            if self._may_write(now.get(name) or before[name]) and not (name in now and self._is_newer(now[name])):
+                new.pop(name, None)
+                new |= {name: old[name]} if name in old else {}
+        return others | old, others | new
+
+    def find_newer_source(self, access: LocalAccess, upload: UploadedFiles | None) -> str:
+        """Name a source file of a running job that was changed after the job's dispatch, or return nothing."""
+        resolver = InputResolver(self._spec, FileView(), reader := SourceReader(access, None), upload)
+        inputs = resolver.resolve(is_private=not self._is_in_project, missing_ok=True)
+        entries, produced = [*inputs.entries], PathPatterns(self._spec.produced)
+        with suppress(TaskFailedError):  # The job may have moved the files away.
+            entries += reader.list_absolute(inputs.absolute, "") if self._is_local else ()
+        for name, entry in self.by_name(entries).items():
+            is_relevant = entry.kind == "file" and entry.source and name not in produced and not self._may_write(entry)
+            if is_relevant and self._is_newer(entry):
+                return f"{name} changed"
+        return ""
+
+    def _may_write(self, entry: Entry) -> bool:
+        is_script = entry.kind == "file" and (entry.path.endswith((".py", ".sh")) or entry.mode & 0o100)
+        return (self._is_in_project or entry.path[0] == "/") and not is_script and entry.path not in self._declared
+
+    def _is_newer(self, entry: Entry) -> bool:
+        if not entry.source or not (self._is_local or entry.path[0] != "/") or entry.kind != "file":
+            return entry.mtime_ns / 1e9 > self._time_s
+        stats = Path(entry.source).stat()
+        # A copy can preserve the modification time, and a new hard link updates the change time.
+        return (stats.st_ctime if stats.st_nlink == 1 else stats.st_mtime) > self._time_s

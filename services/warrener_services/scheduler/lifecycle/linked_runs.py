@@ -1,0 +1,211 @@
+"""Lets the tasks of a linked run reuse the results of the run that it continues, whether or not they are cached.
+
+Before a task starts, its cache key is compared with that of the succeeded task of the same name in the earlier run.
+Both keys come from `compute_cache_key`, and the earlier one has the digest of the inputs that its task recorded. Any
+dependency may stand for a side effect, so the keys also say which execution has produced each upstream result. A task
+that is not reused goes on to the result cache as usual.
+
+A sub-workflow task always gets a new child run. That continues the earlier child run if nothing upstream ran again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from datetime import datetime
+
+from warrener.core.errors import TaskFailedError
+from warrener.core.ids import RunId, TaskRef
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskState
+from warrener.db.rows.tasks import TaskRow
+from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
+from warrener.events.result_cache import CHANGED_OUTPUTS_REASON
+from warrener.messages.files import parse_task_files
+from warrener.scheduling.wait_state import CacheHit
+from warrener.workflows.planning.default_cache import is_incoming_stage
+from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
+from warrener.workflows.spec.data_fields import find_attempt_variable
+from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
+from warrener_services.scheduler.lifecycle.environments import pin_environment
+from warrener_services.scheduler.lifecycle.file_requests import check_upstream_files, request_input_digests
+from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task, load_tasks
+from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
+from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
+from warrener_services.scheduler.lifecycle.waits import get_result_ticket, is_forced, list_run_ancestry
+from warrener_services.scheduler.tick.tick import Tick
+
+_REUSABLE_KINDS = (TaskKind.JOB, TaskKind.CALL, TaskKind.STAGE, TaskKind.APPROVE)
+
+
+def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task must go on. Otherwise it has got its earlier result, or waits for its inputs' digest."""
+    earlier = _find_earlier_task(tick, row) if row.cache_miss is None else None
+    if earlier is None or earlier.state is not TaskState.SUCCEEDED:
+        return True
+    if row.kind == TaskKind.ENV:
+        pin_environment(tick, row, earlier)
+        return True
+    try:
+        if not _is_reusable(row, earlier, body := _render(tick, row)):
+            return True
+        reason = _find_difference(tick, row, earlier)
+    except TaskFailedError:
+        return True
+    if not reason:
+        if row.wait_state.input_digest is not None or not parse_task_files(earlier.files).input_digest:
+            succeed_from_cache(tick, row, _build_hit(earlier))
+        elif check_upstream_files(tick, row):
+            request_input_digests(tick, row, body, is_fast=has_fast_inputs(row))
+        return False
+    tick.tasks.mark_dirty(row)
+    row.cache_miss = reason
+    if row.policy.has_start_gate:  # The inputs may change again while the task waits.
+        tick.update_wait_state(row, input_digest=None)
+    return True
+
+
+def inherit_awaited_values(tick: Tick, row: TaskRow) -> None:
+    """Keep a task from waiting again for events that it has received in the earlier run. Files are checked again."""
+    if '"awaits"' not in row.spec or row.wait_state.last_await or (earlier := _find_earlier_task(tick, row)) is None:
+        return
+    state, conditions = earlier.wait_state, row.parse_spec().get("data", {}).get("awaits", ())
+    if conditions and state.last_await and state.last_await.is_met and not any("file" in one for one in conditions):
+        tick.update_wait_state(row, last_await=state.last_await, awaited=state.awaited)
+
+
+def find_continued_child(tick: Tick, row: TaskRow) -> RunId | None:
+    """Return the earlier child run whose results the child run of a sub-workflow task may reuse."""
+    if (earlier := _find_earlier_task(tick, row)) is None or (child := tick.tx.runs.get_child(earlier.ref)) is None:
+        return None
+    is_same = _list_upstream(tick, row) == _list_upstream(tick, earlier, until=child.accepted_at)
+    return child.id if is_same and row.wait_state.awaited == earlier.wait_state.awaited else None
+
+
+def _find_earlier_task(tick: Tick, row: TaskRow) -> TaskRow | None:
+    """Return the task of the same name in the continued run, unless this one must run in any case."""
+    continued = tick.runs.read_many({row.run})[row.run].continues
+    if continued is None or row.attempt or row.policy.repeats or row.policy.is_finally or is_helper(row):
+        return None
+    if row.run not in (known := tick.state.runs.continued_tasks):
+        known[row.run] = continued, tick.tx.tasks.get_all_numbers(continued)
+    earlier = load_task(tick, continued, known[row.run][1].get(row.name))
+    is_comparable = earlier is not None and earlier.kind == row.kind and not (earlier.policy.repeats or earlier.fault)
+    return earlier if is_comparable and not is_forced(tick, row) else None
+
+
+def _is_reusable(row: TaskRow, earlier: TaskRow, body: Mapping[str, Json]) -> bool:
+    """Return whether a succeeded task has really run, and its result can stand for it in another run."""
+    policies = (row.policy, earlier.policy)
+    if any(policy.generates_tasks or policy.abort_on is not None or policy.retries.change for policy in policies):
+        return False
+    if "publish" in body or find_attempt_variable(body) or row.wait_state.is_uncacheable or earlier.for_each:
+        return False
+    has_run = earlier.dispatched_at or earlier.wait_state.cache_hit or earlier.kind == TaskKind.APPROVE
+    return row.kind in _REUSABLE_KINDS and bool(has_run)
+
+
+def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
+    """Return why a result cannot be reused, if so. Until the digest of the inputs is known, they count as unchanged."""
+    recorded, state = parse_task_files(earlier.files), row.wait_state
+    before = _compute_key(tick, earlier, recorded.input_digest, until=earlier.dispatched_at or earlier.finished_at)
+    after = _compute_key(tick, row, state.input_digest or recorded.input_digest)
+    if before.digest != after.digest:
+        return "its inputs changed" if before.parts == after.parts else describe_key_change(before.parts, after.parts)
+    if earlier.files and not pin_like_run(tick, row, tick.runs.read_many({earlier.run})[earlier.run]):
+        return f"the files of run {earlier.run} are at another site"
+    return "" if state.project_outputs in (None, recorded.output_digest) else CHANGED_OUTPUTS_REASON
+
+
+def _build_hit(earlier: TaskRow) -> CacheHit:
+    producer = {"run": earlier.run, "n": earlier.n, "attempt": earlier.attempt}
+    hit = earlier.wait_state.cache_hit or CacheHit("", producer, get_result_ticket(earlier), "hits", "")
+    return replace(hit, output=earlier.output or "null", files=earlier.files, message=f"reused from run {earlier.run}")
+
+
+def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:
+    if not (spec := parse_unresolved_spec(row)):
+        return row.parse_spec()
+    return render_cached_spec(spec, tick.get_upstream_results(row.run, spec), tick.cost.new_evaluation_budget())
+
+
+def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | None = None) -> CacheKey:
+    """Return the key that a task would have if it were cached. `until` is that of `_list_upstream`."""
+    spec = parse_unresolved_spec(row) or {"task": row.name, "kind": row.kind, "known": {}}
+    own = spec.get("data", {}).get("cache", {})
+    cache = {"key": own.get("key", "auto"), "version": own.get("version", 1), "scope": "project"}
+    return compute_cache_key(
+        {**spec, "data": {"cache": cache}},
+        _render(tick, row),
+        tick.get_upstream_results(row.run, spec) if row.templated else {},
+        list_run_ancestry(tick, row.run)[-1],
+        callers=(),
+        input_digest=input_digest,
+        input_parts={},
+        upstream=_list_upstream(tick, row, until),
+        eval_budget=tick.cost.new_evaluation_budget(),
+    )
+
+
+def _list_upstream(tick: Tick, row: TaskRow, until: datetime | None = None) -> dict[str, list[str]]:
+    """Return a ticket for the result of each dependency, by name. One that ended after `until` matches nothing.
+
+    The dependencies of a switch or a skipped task count too. So do all ancestors of a stage task, because no digest
+    covers the upstream outputs that it copies.
+    """
+    top = TaskRef(row.run, row.n if row.parent is None else row.parent)
+    needs, tickets = get_dependency_graph(tick, row.run).needs, dict[str, list[str]]()
+    position = None if row.parent is None else row.n - _list_item_numbers(tick, top).start
+    pending, seen = [(top.n, position)], set[tuple[int, int | None]]()
+    while pending:
+        n, index = pending.pop()
+        for task in load_tasks(tick, row.run, needs.get(n, ())):
+            if (step := (task.n, index if needs[n][task.n] else None)) in seen or task.kind == TaskKind.ENV:
+                continue
+            seen.add(step)
+            items = _list_item_numbers(tick, task.ref) if task.for_each else range(0)
+            item = None if step[1] is None else load_task(tick, row.run, next(iter(items[step[1] :]), None))
+            ticket, finished_at = _get_ticket(tick, item or task)
+            is_later = until is not None and (finished_at is None or finished_at > until)
+            tickets.setdefault(task.name, []).append("" if is_later else ticket)
+            if row.kind == TaskKind.STAGE or not _has_worked(item or task, has_items=bool(items)):
+                pending.append(step)
+    return tickets
+
+
+def _has_worked(row: TaskRow, *, has_items: bool) -> bool:
+    return row.kind != TaskKind.SWITCH and row.state is not TaskState.SKIPPED and (has_items or not row.for_each)
+
+
+def _list_item_numbers(tick: Tick, ref: TaskRef) -> range:
+    items = tick.maps.get_changed(ref) or tick.tx.maps.load([ref]).get(ref)
+    return range(0) if items is None or not items.size else range(items.first, items.first + items.created)
+
+
+def _get_ticket(tick: Tick, row: TaskRow) -> tuple[str, datetime | None]:
+    """Return a text that is equal for tasks that have the results of the same executions, and when the last ended."""
+    if (key := (row.ref, row.finished_at)) not in tick.tasks.tickets:
+        found = [*_iter_results(tick, [row])]
+        times = [task.finished_at for task, _ in found if task.finished_at is not None]
+        digest = hashlib.sha256(dump_json(sorted(ticket for _, ticket in found)).encode()).hexdigest()
+        tick.tasks.tickets[key] = digest, max(times) if len(times) == len(found) else None
+    return tick.tasks.tickets[key]
+
+
+def _iter_results(tick: Tick, rows: Iterable[TaskRow]) -> Iterator[tuple[TaskRow, str]]:
+    """Yield these tasks, their items and the tasks of their child runs, each with a ticket for its own work."""
+    for row in rows:
+        if row.state is TaskState.SKIPPED or row.kind in (TaskKind.SWITCH, TaskKind.ENV):
+            yield row, ""
+        elif row.for_each:
+            yield row, row.state
+            yield from _iter_results(tick, load_tasks(tick, row.run, _list_item_numbers(tick, row.ref)))
+        elif row.kind == TaskKind.WORKFLOW and (child := tick.tx.runs.get_child(row.ref)) is not None:
+            yield row, row.state
+            yield from _iter_results(tick, map(tick.tasks.get_current, tick.tx.tasks.list_top_level(child.id)))
+        elif row.kind == TaskKind.STAGE and row.files and is_incoming_stage(row.parse_spec()):
+            yield row, parse_task_files(row.files).output_digest
+        else:
+            yield row, get_result_ticket(row)

@@ -1,0 +1,193 @@
+"""Tests that reruns and linked runs repeat exactly the work whose key has changed, with a real server and real jobs."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.support.terminal import Terminal
+from warrener.client.sync_client import Client
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Path]:
+    """Run `warrener up`, and provide its state directory."""
+    with (
+        tempfile.TemporaryDirectory(prefix="warrener-") as directory,
+        Terminal.create(Path(directory)).run_up("--slots", "4"),
+    ):
+        yield Path(directory) / "state"
+
+
+@dataclass
+class Project:
+    """A directory whose jobs log their names to a file outside it. The job `last` fails until it is repaired."""
+
+    client: Client
+    root: Path
+
+    def write(self, name: str, text: str) -> None:
+        (path := self.root / "project" / name).parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+
+    def job(self, name: str, command: str = "true", **fields: Any) -> dict[str, Any]:
+        return {"shell": f"echo {name} >> {self.root}/log; {command}", **fields}
+
+    def define(self, tasks: dict[str, Any], command: str = "true", **top: Any) -> dict[str, Any]:
+        last = {"needs": [*tasks], "shell": f"test -d {self.root}/repaired && {command}"}
+        directory = str(self.root / "project")
+        return {"workflow": self.root.name[-30:], "directory": directory, "tasks": {**tasks, "last": last}, **top}
+
+    def fail(self, workflow: dict[str, Any]) -> str:
+        """Run a workflow until its last job has failed, repair that, and return the run's ID."""
+        self.write("empty", "")
+        run = self.client.submit(workflow).wait()
+        assert [task.name for task in run.tasks if task.state != "succeeded"] == ["last"], run.tasks
+        (self.root / "repaired").mkdir()
+        (self.root / "log").write_text("")
+        return run.id
+
+    def finish(self, run: str) -> list[str]:
+        """Wait for a run's success, and return the names that jobs have logged since the last call."""
+        finished = self.client.get_run(run).wait()
+        assert finished.state == "succeeded", [(task.name, task.message) for task in finished.tasks]
+        ran = sorted((self.root / "log").read_text().split())
+        (self.root / "log").write_text("")
+        return ran
+
+
+@pytest.fixture
+def project(server: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.setenv("WARRENER_STATE", str(server))
+    with Client() as client:
+        yield Project(client, tmp_path)
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 8))])
+def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Project, seed: int, is_linked: bool) -> None:
+    random, names = Random(seed), [*"abcdef"]
+    needs = {name: random.sample(names[:i], min(i, random.randint(0, 2))) for i, name in enumerate(names)}
+    is_map = {name: random.random() < 0.4 for name in names}
+    units = {name: [f"{name}1", f"{name}2"] if is_map[name] else [name] for name in names}
+    sources, tasks = {unit: "old" for name in names for unit in units[name]}, {}
+    for name in names:
+        unit = f"{name}{{{{ item }}}}" if is_map[name] else name
+        read = " ".join(f"{other}.out" for need in needs[name] for other in units[need])
+        fields = {"needs": needs[name]} | ({"for_each": [1, 2]} if is_map[name] else {})
+        fields |= random.choice([{}, {"outputs": f"{unit}.out"}, {"outputs": f"{unit}.out", "cache": False}])
+        tasks[name] = project.job(unit, f"cat {unit}.txt {read} > {unit}.out", **fields)
+    for unit, text in sources.items():
+        project.write(f"{unit}.txt", f"{unit}-{text} ")
+    workflow = project.define(tasks, f"cat {' '.join(f'{unit}.out' for unit in sources)}")
+    run = project.fail(workflow)
+
+    edited = random.sample([*sources], 2)
+    for unit, text in (sources := sources | dict.fromkeys(edited, "new")).items():
+        project.write(f"{unit}.txt", f"{unit}-{text} ")  # The others get only a new modification time.
+    run = project.client.rerun(run, workflow=workflow if is_linked else None).id
+
+    expected: dict[str, str] = {}
+    for name in names:
+        upstream = "".join(expected[other] for need in needs[name] for other in units[need])
+        expected |= {unit: f"{unit}-{sources[unit]} {upstream}" for unit in units[name]}
+    assert project.finish(run) == sorted(unit for unit, text in expected.items() if "new" in text)
+    assert project.client.get_logs(run, "last") == "".join(expected.values())
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_changes_in_globs_staged_files_sensors_and_sub_workflows_count(project: Project, is_linked: bool) -> None:
+    tasks = {
+        "each": project.job(
+            "{{ s }}", "cp in/{{ s }}.txt {{ outputs }}", for_each="in/{s}.txt", outputs="out/{{ s }}.txt"
+        ),
+        "fetch": {"stage": [{"from": "file:staged.txt", "to": "fetched"}]},
+        "use": project.job("use", "cp fetched used", needs=["fetch"]),
+        "sense": project.job(
+            "sense", "cat {{ inputs }} > sensed", awaits=[{"file": "drop/*"}], inputs="{{ awaited[0].files }}"
+        ),
+        "outer": {"workflow": "inner"},
+        "after": project.job("after", needs=["outer"]),
+        "other": project.job("other"),
+    }
+    inner = {"tasks": {"nested": project.job("nested", "cat nested.txt")}}
+    names = ["in/a.txt", "in/gone.txt", "staged.txt", "drop/x", "nested.txt"]
+    for name in names:
+        project.write(name, "old ")
+    run = project.fail(workflow := project.define(tasks, "cat out/* used sensed", workflows={"inner": inner}))
+    assert project.client.check_inputs(run) == ""
+    (project.root / "project/in/gone.txt").unlink()
+    for name in ["in/b.txt", *names[2:]]:
+        project.write(name, "new ")
+    run = project.client.rerun(run, workflow=workflow if is_linked else None).id
+    assert project.finish(run) == ["after", "b", "nested", "sense", "use"]
+    assert project.client.get_logs(run, "last") == "old new new new "
+
+
+def test_rerun_includes_new_match_of_a_sensor(project: Project) -> None:
+    project.write("drop/a", "old ")
+    fields = {"awaits": [{"file": "drop/*"}], "inputs": "{{ awaited[0].files }}"}
+    run = project.fail(project.define({"sense": project.job("sense", "cat {{ inputs }} > all", **fields)}, "cat all"))
+    project.write("drop/b", "new")
+    assert project.client.rerun(run).changes == "drop/b changed (read by sense)"
+    assert (project.finish(run), project.client.get_logs(run, "last")) == (["sense"], "old new")
+
+
+def test_linked_runs_reuse_every_kind_of_task_until_a_dependency_runs_again(project: Project) -> None:
+    tasks = {
+        "load": project.job("load", "echo {{ params.day }}"),
+        "route": {"needs": ["load"], "switch": {"on": "'x'", "cases": {"x": "x"}}},
+        "query": project.job("query", needs=[{"task": "route", "case": "x"}]),
+        "outer": {"needs": ["query"], "workflow": "inner"},
+        "export": {"needs": ["outer"], "stage": [{"from": "file:empty", "to": "file:exported"}]},
+        "after": project.job("after", needs=["export"]),
+        "alone": project.job("alone", "echo kept"),
+    }
+    inner = {"tasks": {"nested": project.job("nested")}}
+    run = project.fail(project.define(tasks, params={"day": 1, "unused": 1}, workflows={"inner": inner}))
+    for unused in (2, 3):
+        run = project.client.rerun(run, params={"unused": unused}).id
+        assert project.finish(run) == []
+        assert project.client.get_task(run, "alone").cache_hit
+        assert project.client.get_logs(run, "alone") == "kept\n"
+    run = project.client.rerun(run, params={"day": 2}).id
+    assert project.finish(run) == ["after", "load", "nested", "query"]
+    assert project.client.get_task(run, "query").cache_miss == "load ran again"
+    project.client.rerun(run, ["alone"])
+    assert project.finish(run) == ["alone"]
+
+
+def test_linked_run_does_not_reuse_result_that_predates_a_rerun_of_its_dependency(project: Project) -> None:
+    tasks = {"load": project.job("load"), "query": project.job("query", needs=["load"])}
+    run = project.fail(workflow := project.define(tasks))
+    project.client.rerun(run, ["load", "last"], skip_downstream=True)
+    assert project.finish(run) == ["load"]
+    assert project.finish(project.client.rerun(run, workflow=workflow).id) == ["query"]
+
+
+def test_linked_run_keeps_an_approval_with_its_answer(project: Project) -> None:
+    tasks = {"ask": {"approve": {"fields": {"limit": 1}}}, "go": {"shell": "echo {{ tasks.ask.output.limit }}"}}
+    first = project.client.submit(workflow := {"workflow": "approved", "tasks": tasks})
+    next(run for run in first.watch() if run.tasks and run.tasks[0].state == "deferred")
+    project.client.approve(first.id, "ask", {"limit": 7})
+    first.wait()
+    tasks["go"]["shell"] += " again"
+    linked = project.client.get_run(project.client.rerun(first.id, workflow=workflow).id)
+    linked.wait()
+    assert linked.logs("go") == "7 again\n"
+
+
+def test_files_that_a_job_has_written_in_place_are_not_changed_inputs(project: Project) -> None:
+    project.write("data.txt", "a\n")
+    project.write("moved.txt", "")
+    command = "sed -i s/a/aa/ data.txt; sort -o sorted.txt data.txt; mv moved.txt there.txt"
+    run = project.fail(project.define({"edit": project.job("edit", command, workdir="project")}))
+    assert project.client.check_inputs(run) == ""
+    project.write("data.txt", "b\n")
+    assert project.client.check_inputs(run) == "data.txt changed (read by edit)"
