@@ -439,7 +439,7 @@ def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) ->
     """
     rerun = rerun if graph.are_all_final_tasks(rerun) else rerun | graph.final_tasks
     downstream = graph.collect_downstream(named) - rerun
-    if using := graph.list_active(downstream):
+    if using := graph.list_active(downstream) or graph.list_early_readers(rerun, downstream):
         advice = "wait for it to finish, or rerun both with `--from` and `--cancel`"
         raise InvalidStateError(
             f"{using[0].name} is {using[0].state}, and is downstream of a task that would be rerun; {advice}"

@@ -56,6 +56,7 @@ from warrener_services.scheduler.lifecycle.successors import (
     is_joining,
     start_task,
 )
+from warrener_services.scheduler.lifecycle.upstream_files import reads_upstream_files
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
@@ -166,6 +167,14 @@ class RunGraph:
             if (n in rerun and _is_active(row))
             or (row.state not in FINAL_TASK_STATES and self._belongs_to(row, rerun) and not _is_query(row))
         ]
+
+    def list_early_readers(self, rerun: set[int], downstream: Collection[int]) -> list[TaskRow]:
+        """Return those unfinished tasks in `downstream` that could start while the files of `rerun` are absent."""
+        if not any(row.files and rerun & {n, row.parent} for n, row in self.rows.items()):
+            return []
+        held = _find_downstream(self, rerun, lambda n, _: is_unstarted(self.rows[n]))
+        rows = (self.rows[n] for n in sorted(downstream) if n not in held)
+        return [row for row in rows if row.state not in FINAL_TASK_STATES and reads_upstream_files(row)]
 
     def _belongs_to(self, row: TaskRow, tasks: Collection[int]) -> bool:
         """Return whether a task is an item or a helper of one of these tasks, or a helper of such an item."""

@@ -121,6 +121,16 @@ def test_task_that_a_rerun_skips_passes_no_files_on() -> None:
     assert driver.seen["use"] == ["ask"]
 
 
+def test_task_is_not_rerun_alone_if_a_job_could_start_without_its_files() -> None:
+    driver = FileDriver({"a": job(), "b": job(needs=["a"]), "other": job(), "c": job(needs=["b", "other"])})
+    driver.perform("a")
+    driver.perform("b")
+    driver.command("rerun", tasks=["a"], skip_downstream=True)
+    driver.perform("other")
+    driver.perform("c")
+    assert sorted(driver.seen["c"]) == ["a", "b", "other"]
+
+
 def test_finally_task_gets_the_files_of_generated_tasks() -> None:
     tasks = {"a": job(), "b": job(needs=["a"], generates_tasks=True), "last": job()}
     driver = FileDriver(tasks, **{"finally": ["last"]})
