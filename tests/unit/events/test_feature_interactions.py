@@ -67,6 +67,9 @@ def test_waiting_task_uses_new_output_of_dependency_rerun_alone(events_harness: 
 @pytest.mark.parametrize("how", ["rerun", "join"])
 def test_result_is_not_cached_under_key_of_different_work(events_harness: EventsHarness, how: str) -> None:
     cached = {"cache": True, "argv": ["echo", "{{ tasks.a.output | default('old') }}"]}
+    # The only job worker is too small at first, so that `b` stays ready after its lookup.
+    events_harness.add_workers(worker := make_job_worker("j"))
+    cached["slots"] = 2
     if how == "rerun":
         run = events_harness.start_run({"a": call(), "b": cached})
         events_harness.finish_attempts(output="old")
@@ -76,7 +79,8 @@ def test_result_is_not_cached_under_key_of_different_work(events_harness: Events
         events_harness.finish_attempts()
         events_harness.advance_and_settle(seconds=5)
     events_harness.finish_attempts(output="new")
-    events_harness.add_workers(make_job_worker("j"))
+    worker.slots = 2
+    events_harness.settle()
     events_harness.finish_attempts(output=events_harness.list_in_flight()[0].body["argv"][1])
     other = events_harness.start_run({"a": {"cache": True, "argv": ["echo", "old"]}})
     events_harness.finish_attempts(output="old")

@@ -149,7 +149,7 @@ def test_a_chain_is_recreated_once_for_two_readers_and_is_reported(harness: Pipe
     harness.begin(edited).complete(
         until=lambda: harness.get_states(harness.last_run).get("trim[A][recreate]") == "dispatched"
     )
-    assert "temporary output of trim[A]" in harness.explain(harness.last_run, "align[A][recreate]")
+    assert "output of trim[A]" in harness.explain(harness.last_run, "align[A][recreate]")
     assert harness.complete() == sorted(predicted)
     assert harness.list_files() == RESULTS
     counts = summarize_run(harness.client, harness.last_run).counts

@@ -116,13 +116,6 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "start": COUNTS,
         "token": TOKENS,
     },
-    "cache-probe-request/1": {
-        "token": TOKENS,
-        "probe": TOKENS,
-        "project": st.just("default"),
-        "holders": small_lists(st.fixed_dictionaries({"run": RUN_IDS, "n": st.integers(0, 9), "attempt": st.just(1)})),
-    },
-    "cache-probe/1": {"is_pending": st.booleans(), "problem": TEXTS},
     "full-log/1": {
         "available": st.booleans(),
         "next": st.none() | COUNTS,
