@@ -36,7 +36,7 @@ _JOBS_PER_FAULT = 10
 _TIMEOUT_S = 300.0
 _WORKER = "job_submission"
 _SCRIPT = """#!/bin/sh
-note() { echo "$WARRENER_TASK $WARRENER_ATTEMPT $1" >>notes; }
+note() { echo "$WARRENER_TASK $WARRENER_ATTEMPT $1" >>"$WARRENER_CHECKPOINT/notes"; }
 note start; for n in 1 2 3; do sleep 1; note alive; done; note end
 """
 
@@ -97,7 +97,7 @@ class _ContainerCampaign(TrialRecorder):
             self.count("jobs", *["restarts_after_engine_kills"] * len(starts[1:]))
         try:
             wait_until_sync(
-                lambda: [*self.docker.list_containers(), *find_processes(">>notes"), *self.remote.glob("temp/*")],
+                lambda: [*self.docker.list_containers(), *find_processes("note alive"), *self.remote.glob("temp/*")],
                 lambda left: not left,
             )
         except TimeoutError as error:
@@ -120,7 +120,8 @@ def _run(directory: Path, history: HistoryLog, options: CampaignOptions) -> None
         fleet = stack.enter_context(LocalInstallation(directory, settings=settings))
         fleet.start("scheduler", "gateway", "env_setup", _WORKER)
         terminal = Terminal(directory, os.environ | fleet.settings | {"WARRENER_TARGET": "local"})
-        tasks = {f"t{n}": {"shell": _SCRIPT} for n in range(faults * _JOBS_PER_FAULT)}
+        # The checkpoint directory is the only one that all attempts of a job share.
+        tasks = {f"t{n}": {"shell": _SCRIPT, "checkpoint": True} for n in range(faults * _JOBS_PER_FAULT)}
         defaults = {"container": registry.push("busybox:1", build_layer())}
         (directory / "jobs.yaml").write_text(json.dumps({"workflow": "jobs", "defaults": defaults, "tasks": tasks}))
         fleet.wait_until("gateway", (fleet.state / "gateway.sock").exists)

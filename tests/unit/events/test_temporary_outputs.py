@@ -28,6 +28,8 @@ from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
+from warrener_services.scheduler.handlers import submissions
+from warrener_services.scheduler.lifecycle import expansion
 
 pytestmark = pytest.mark.expensive
 
@@ -175,6 +177,19 @@ def test_rerunning_a_reader_recreates_its_input(
         harness.rerun("sort[B]")
         assert harness.complete() == ["align[B]", "sort[B]", "trim[B]"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_run_that_is_stored_in_chunks_gets_its_helpers_afterwards(
+    harness: Pipelines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(submissions, "LARGE_RUN_TASKS", 0)
+    monkeypatch.setattr(expansion, "CHUNK_TASKS", 1)
+    tasks = {
+        name: step([need], name, temporary=name != "d") for name, need in zip("abcd", ["data/A", *"abc"], strict=True)
+    }
+    assert harness.begin(tasks).complete() == [*"abcd"]
+    assert (harness.state, harness.list_files()) == ("succeeded", ["d"])
+    harness.check_invariants()
 
 
 def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None:

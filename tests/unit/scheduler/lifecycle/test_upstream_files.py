@@ -13,7 +13,7 @@ from tests.support.sampling import SEED, case_count
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, answer_file_request, job
 from warrener.core.errors import FailureCause
 from warrener.core.task_kinds import TaskKind
-from warrener.messages.files import FILES_FIELD, UNKNOWN_MANIFEST, FilesRequest, Layer, TaskFiles
+from warrener.messages.files import FILES_FIELD, MAX_LAYERS, UNKNOWN_MANIFEST, FilesRequest, Layer, TaskFiles
 from warrener.messages.reports import AttemptOutcome
 from warrener_services.scheduler.lifecycle import upstream_files
 
@@ -138,6 +138,24 @@ def test_finally_task_gets_the_files_of_generated_tasks() -> None:
     driver.perform("b", {"tasks": {"new": job()}})
     driver.perform_all()
     assert driver.seen["last"] == ["a", "b", "new"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_map", [True, False])
+def test_gather_over_more_manifests_than_fit_into_a_dispatch(is_map: bool) -> None:
+    size = MAX_LAYERS + 100
+    tasks = {"a": job(for_each=[*range(size)])} if is_map else {f"t{n}": job() for n in range(size)}
+    driver = FileDriver({**tasks, "last": job()}, **{"finally": ["last"]})
+    harness, worker = driver.harness, driver.worker
+    worker.slots = 500
+    while dispatches := [one for one in driver._list_dispatches() if not one.task_name.startswith("last")]:
+        harness.deliver(worker.claim(*dispatches))
+        grants, worker.grants = worker.grants, []
+        harness.deliver(*(worker.report(one, files=TaskFiles(driver._save([f"{one.n}"]))) for one in grants))
+        driver.settle()
+    assert driver.running == ["last[merge][]"]
+    driver.perform_all()
+    assert (driver.state, len(driver.seen["last"]), len({*driver.seen["last"]})) == ("succeeded", size, size)
 
 
 def gather(**fields: Any) -> FileDriver:
