@@ -20,7 +20,7 @@ from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until
 from warrener.client.state_directory import read_record
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 MB = 1_000_000
 DATA_BYTES = int(os.environ.get("TEST_DATA_BYTES", 20 * MB))
@@ -78,7 +78,7 @@ async def laptop(sshd: SshServer, tmp_path: Path) -> AsyncIterator[Laptop]:
 async def test_large_file_stays_through_cache_hits_and_is_recomputed_after_a_purge(laptop: Laptop) -> None:
     tasks = {
         "make": {
-            "shell": f"head -c {DATA_BYTES} /dev/urandom > big; head -c {MB} big > part",
+            "shell": f"head -c {DATA_BYTES} /dev/zero > big; head -c {MB} big > part",
             "outputs": ["big", "part"],
         },
         "count": {"shell": "cat big | wc -c > result", "inputs": ["big"], "outputs": ["result"]},

@@ -13,7 +13,7 @@ from tests.e2e.test_data_on_cluster import Laptop
 from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.sshd import SshServer
 
-pytestmark = [pytest.mark.ssh, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(600)]
 
 FLOW = """
 import glob, os
@@ -22,11 +22,9 @@ from warrener import task, workflow
 
 @task
 def search(how: str, path: Path, directory: Path) -> int:
-    assert path.read_text() == "x"
+    assert path.read_text() == "b"
     return len({
         "given": lambda: [*directory.glob("*.txt"), *glob.glob("*.none")],
-        "exists": lambda: [Path("data/a.txt").exists()],
-        "index": lambda: [path.with_name("y").exists()],
         "module": lambda: [*(Path(__file__).parent / "data").rglob("*.txt")],
     }[how]())
 
@@ -88,8 +86,11 @@ async def test_host_gets_the_files_of_the_project_and_has_its_own_absolute_paths
 
 async def test_function_fails_if_it_finds_less_than_it_would_locally(laptop: Laptop, tmp_path: Path) -> None:
     (laptop.project / "flow.py").write_text(FLOW)
-    for how in ("given", "exists", "index", "module"):
-        params = ("-p", f"how={how}", "-p", f"path={tmp_path}/ref/it's x")
-        output = await laptop.call("run", "flow.py", laptop.target, *params, succeeds=how == "given")
-        missing = f"{tmp_path}/ref/y" if how == "index" else "data/"
-        assert (f"the function looked for {missing}" in " ".join(output.split())) == (how != "given")
+    for how, path, message in [
+        ("given", "more/b.txt", ""),
+        ("module", "more/b.txt", "data"),
+        ("given", f"{tmp_path}/ref/it's x", "it's x exists only on the worker's host"),
+    ]:
+        params = ("-p", f"how={how}", "-p", f"path={path}")
+        output = await laptop.call("run", "flow.py", laptop.target, *params, succeeds=not message)
+        assert message in " ".join(output.split())

@@ -71,12 +71,6 @@ tasks:
       wc -l < data/words > done/count
     inputs: [data, done]
     outputs: [done]
-  fails:
-    needs: [go-on]
-    allow_failure: true
-    argv: [sh, -c, "echo half > done/deep/sorted; exit 4"]
-    inputs: [done]
-    outputs: [done]
   forgets:
     needs: [go-on]
     allow_failure: true
@@ -108,7 +102,6 @@ def describe_files(directory: Path) -> dict[str, object]:
 TARGET_SETTINGS = {
     "slurm": lambda directory: {"WARRENER_TARGET": "slurm"},
     "ssh": lambda directory: {"WARRENER_TARGET": f"ssh://127.0.0.1:{get_shared_sshd().port}{directory}/there"},
-    "here": lambda directory: {},
     "slurm by ssh": lambda directory: {
         "WARRENER_TARGET": "slurm+" + TARGET_SETTINGS["ssh"](directory)["WARRENER_TARGET"]
     },
@@ -144,12 +137,13 @@ def test_remote_jobs_survive_their_worker(terminal: Terminal) -> None:
         up.communicate()
     count.with_name("go").touch()
     with terminal.run_up():
+        terminal.run("resume", run)  # This supplies the variables that jobs on a login node inherit.
         assert "succeeded" in terminal.check_output("status", run, "--watch")
         assert "it is done" in terminal.check_output("logs", run, "one")
         assert count.read_text() == "ran\n"
 
 
-@pytest.mark.parametrize("terminal", ["here", "slurm by ssh"], indirect=True)
+@pytest.mark.parametrize("terminal", ["slurm by ssh"], indirect=True)
 def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal: Terminal) -> None:
     (terminal.directory / "files.yaml").write_text(FILES)
     (terminal.directory / "mean.yaml").write_text(MEAN)

@@ -231,7 +231,7 @@ async def test_secrets_do_not_remain_on_disk(target, job, tmp_path) -> None:
 async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, options=["--hold"])
     worker = JobExecutorHarness(tmp_path, target=target)
-    assignment = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done")
+    assignment = worker.make_assignment(f"while [ ! -e {tmp_path}/go ]; do sleep 0.1; done")
     execution = asyncio.create_task(worker.executor.execute(assignment))
 
     def get_progress_message() -> str:
@@ -245,7 +245,7 @@ async def test_progress_shows_why_attempt_is_pending(slurm, tmp_path) -> None:
     ]
     slurm.run("scontrol", "release", row.batch_id)
     await wait_until(get_progress_message, lambda args: not args)
-    (worker.run_dir / "go").touch()
+    (tmp_path / "go").touch()
     assert await execution == {"exit_code": 0}
 
 
@@ -269,14 +269,14 @@ async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServe
 
 async def test_worker_leaves_timeout_of_slurm_job_to_its_runner(slurm: SlurmServer, tmp_path: Path) -> None:
     worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env, options=["--hold"]))
-    job = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done", timeout_s=60)
+    job = worker.make_assignment(f"while [ ! -e {tmp_path}/go ]; do sleep 0.1; done", timeout_s=60)
     execution = asyncio.create_task(worker.executor.execute(job))
     held = await wait_until(lambda: job.progress and re.search(r"job (\S+) is held", job.progress.message))
     assert job.timeout_start_s == float("inf")
     slurm.run("scontrol", "release", held[1])
     await wait_until(lambda: not job.progress.message)
     assert job.timeout_start_s == float("inf")  # Only the runner knows how long the job has been suspended.
-    (worker.run_dir / "go").touch()
+    (tmp_path / "go").touch()
     await execution
 
 

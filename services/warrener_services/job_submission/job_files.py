@@ -53,7 +53,7 @@ from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
-from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader, list_job_words
+from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -71,6 +71,9 @@ _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
 _CONTEXT, _TASK_FILES = TypeAdapter(tuple[str, str, list[str]]), TypeAdapter(TaskFiles)
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
+_ABSENT_PATH_PATTERN = re.compile(
+    r"""(?<![^\s'])(/[^\s:']+)'?: No such file|No such file or directory: ['"](/.*)['"]"""
+)
 _HARD_LINK_PATTERN = re.compile(r"other links?|hard ?link", re.IGNORECASE)
 
 
@@ -465,9 +468,8 @@ class JobFiles:
             upstream, upload = await files.load(dispatch.layers), await files.load_upload(spec.code)
 
         def explain() -> str:
-            lines = [line for line in error_text.splitlines() if "No such file" in line]
-            named = [word.text for word in list_job_words(spec) if word.text.startswith("/")]
-            if hint := self._explain_absence([path for path in named if any(f"{path}:" in line for line in lines)]):
+            absent = [before or after for before, after in _ABSENT_PATH_PATTERN.findall(error_text)]
+            if hint := self._explain_absence(absent):
                 return hint
             resolver = InputResolver(spec, upstream, SourceReader(self.access, None), upload)
             return "" if self.get_project_dir(spec) else resolver.explain_failure(error_text)
