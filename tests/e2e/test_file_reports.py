@@ -46,6 +46,17 @@ def run(project: Path, *args: str) -> str:
 
 
 @pytest.mark.slow
+def test_summary_names_the_backup_of_a_users_file(tmp_path: Path) -> None:
+    (tmp_path / "w.yaml").write_text("{workflow: w, publish: [a], tasks: {t: {outputs: a, shell: echo new > a}}}")
+    (tmp_path / "results").mkdir()
+    (tmp_path / "results/a").write_text("mine")
+    screen = run(tmp_path, "run", "w.yaml", "--quiet")
+    (backup,) = (tmp_path / ".warrener/backups").iterdir()
+    assert f"moved your version of a to {backup}/" in screen
+    assert (backup / "a").read_text() == "mine"
+
+
+@pytest.mark.slow
 def test_summary_and_status_account_for_every_file(tmp_path: Path) -> None:
     (tmp_path / "etl.py").write_text(WORKFLOW)
     (tmp_path / "products.csv").write_text("fruit")

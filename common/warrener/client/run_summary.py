@@ -162,6 +162,7 @@ def _group_warnings(tasks: Sequence[TaskView]) -> list[str]:
 def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> Counter[str]:
     """Count a run's tasks, and append those that succeeded with a warning to `noted`."""
     counts = Counter[str]()
+    noted[:0] = (task for task in run.tasks if task.name == PUBLISH_TASK_NAME and task.has_note)
     for task in list_top_level_tasks(run):
         if is_environment_task(task.name):
             continue

@@ -8,7 +8,7 @@ import json
 import posixpath
 import re
 from bisect import bisect_left
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import groupby, starmap, takewhile
 from pathlib import PurePosixPath
@@ -227,7 +227,9 @@ class FileView:
             pending += (entry.resolved_target for entry in new if entry.kind == "link")
         return Manifest(found.values())
 
-    def resolve_links(self, pattern: str, kept: Container[str] = (), _outer: Sequence[str] = ()) -> Iterator[Entry]:
+    def resolve_links(
+        self, pattern: str, kept: PathPatterns | tuple[()] = (), _outer: Sequence[str] = ()
+    ) -> Iterator[Entry]:
         """Yield what a pattern selects, with each symbolic link replaced by its target unless that is in `kept`.
 
         A link that dangles, or that is part of a cycle, is left out.
