@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from itertools import count
@@ -295,6 +296,21 @@ async def test_files_that_arguments_name_are_inputs(worker, project: Path, argum
     (project.parent / edited).write_text("new")
     (after,) = await worker.files.answer(assignment.dispatch, query, {}, print)
     assert after["digest"] != before["digest"]
+
+
+async def test_rerun_notices_the_edit_of_a_file_that_a_function_has_read(worker, project: Path) -> None:
+    write = "open('log', 'a').write('x'), bool(sqlite3.connect('db').execute('create table t (a)'))"
+    code = f"[open('products.csv').read(), {write}]"
+    (project / "db").touch()
+    await run(worker, assignment := make_evaluation(worker, project, code))
+    query = [InputQuery(n=1, job=assignment.dispatch.body, recorded=assignment.files, time_s=time.time())]
+    for name in ("log", "db"):
+        (project / name).write_text("written by a later task")
+    assert await worker.files.answer(assignment.dispatch, query, {}, print) == [{"n": 1}]
+    (project / "products.csv").write_text("new")
+    assert await worker.files.answer(assignment.dispatch, query, {}, print) == [
+        {"n": 1, "change": "products.csv changed"}
+    ]
 
 
 async def test_function_that_gets_a_huge_directory_is_not_cached(worker, project: Path) -> None:

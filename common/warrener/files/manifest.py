@@ -65,6 +65,11 @@ class Entry(NamedTuple):
         return f"{self.digest}-{self.tag}" if self.tag else self.digest
 
     @property
+    def is_observed(self) -> bool:
+        """Whether this stands among a function's inputs only because the function was seen to read it in place."""
+        return self.is_in_project and self.task == NO_TASK
+
+    @property
     def resolved_target(self) -> str:
         """The path to which a symbolic link points, relative to the same directory as `path`."""
         return posixpath.normpath(posixpath.join(posixpath.dirname(self.path), self.target))

@@ -10,12 +10,15 @@ import json
 import os
 import stat
 import sys
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any
 
 _MAX_ENTRIES = 100_000
+_CLOCK_SLACK_S = 0.01
+"""How far the timestamps of files may lag behind the clock. Python takes longer than this to start."""
 _MAX_REPORT_BYTES = 8_000
 """The size of each list of paths in the job's answer."""
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
@@ -79,7 +82,7 @@ class FileWatcher:
         self._declared, self._inputs = [*map(self._shorten, declared)], {*map(self._shorten, inputs)}
         self._arguments, self._read, self._searched, self._missed = set[str](), set[str](), set[str](), set[str]()
         self._written = set[str]()
-        self._phase = "import"
+        self._phase, self._started_s = "import", time.time() - _CLOCK_SLACK_S
         sys.addaudithook(self._record)
 
     def allow_reads(self) -> None:
@@ -168,6 +171,10 @@ class FileWatcher:
             or the argument that contains that.
         """
         self._phase = ""
+        for path in self._read:  # A library such as SQLite writes without an event.
+            with suppress(OSError):
+                if not self._is_covered(self._shorten(path)) and os.stat(path).st_mtime >= self._started_s:
+                    self._written.add(path)
         written = {
             next((parent for parent in _iter_ancestors(path) if parent in self._arguments), path)
             for path in self._written

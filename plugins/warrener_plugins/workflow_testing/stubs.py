@@ -27,7 +27,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import suggest_name
 from warrener.files.delivery import open_delivery
-from warrener.files.manifest import Entry
+from warrener.files.manifest import Entry, FileView
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
@@ -287,6 +287,14 @@ class StubbingStageExecutor(StageExecutor):
     def __init__(self, stubs: Stubs, transfers: TransferRegistry) -> None:
         super().__init__(transfers)
         self._stubs = stubs
+
+    async def _publish(
+        self, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer, assignment: AssignedAttempt
+    ) -> Json:
+        """Keep the record of the delivery beside its temporary destination, and out of the project."""
+        assert spec.publish is not None
+        moved = spec.model_copy(update={"directory": str(Path(spec.publish.to).parent), "directory_inode": None})
+        return await super()._publish(moved, upstream, run, assignment)
 
     async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
         if not assignment.dispatch.body.get("items") or self._stubs.find_name(assignment) is None:

@@ -52,6 +52,14 @@ class ChangeFinder:
                 new |= {name: old[name]} if name in old else {}
         return others | old, others | new
 
+    def find_edited_read(self, entries: Iterable[Entry], reader: SourceReader) -> str:
+        """Name a file that a function was seen to read and that has another content now, or return nothing."""
+        for entry in entries:
+            now = reader.list_optional(entry.path, Path(self._spec.directory or "/", entry.path), is_fast=True)
+            if now and now[0].identity != entry.identity:
+                return f"{entry.path} changed"
+        return ""
+
     def find_newer_source(self, access: LocalAccess, upload: UploadedFiles | None) -> str:
         """Name a source file of a running job that was changed after the job's dispatch, or return nothing."""
         resolver = InputResolver(self._spec, FileView(), reader := SourceReader(access, None), upload)

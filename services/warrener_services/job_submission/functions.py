@@ -185,7 +185,7 @@ class FunctionJobs:
         if used.read and dispatch.is_cached:
             warnings.append(f"not cached, because it used {format_names(used.read)}; add that to inputs")
         assignment.is_uncacheable |= bool(used.read)
-        if assignment.files is None or not (used.read or used.written or (lacks_project and used.missed)):
+        if assignment.files is None or not (used.read or (lacks_project and used.missed)):
             return warnings
         files, digest = self._files.open(dispatch), assignment.files.inputs
         with translate_os_errors("cannot check the files that the function has used"):
@@ -197,7 +197,7 @@ class FunctionJobs:
                 reader = SourceReader(self._files.access, files.local.digests)
                 read = await run_in_thread(_list_read_files, reader, project_dir, used)
                 _check_not_stale(read, await files.load(dispatch.layers) if read else FileView(), dispatch)
-                recorded = Manifest([*read, *inputs, *(Entry(name, "removed") for name in used.written)])
+                recorded = Manifest([*(entry._replace(is_in_project=True) for entry in read), *inputs])
                 assignment.files = assignment.files._replace(inputs=await files.save(recorded, is_durable=False))
         return warnings
 

@@ -234,7 +234,11 @@ class JobFiles:
         manifests = await batch.files.load_manifests([recorded.inputs] if recorded.inputs else [], are_inputs=True)
         if recorded.inputs and not manifests:
             return "the list of its inputs is no longer stored"
-        before = changes.by_name(manifests.get(recorded.inputs, ()))
+        entries = [*manifests.get(recorded.inputs, ())]
+        read = [entry for entry in entries if entry.is_observed]
+        if read and (change := await run_in_thread(changes.find_edited_read, read, batch.reader)):
+            return change
+        before = changes.by_name(entry for entry in entries if not entry.is_observed)
         upstream = Manifest(entry._replace(path=name) for name, entry in before.items() if entry.task != NO_TASK)
         now = await self._resolve(batch, spec, query, lambda _: None, upstream)
         old, new = await run_in_thread(changes.compare, before, changes.by_name(now.inputs.entries), now.parts)
