@@ -192,7 +192,7 @@ class BucketStore:
                     raise
             except DigestMismatchError:
                 if was_damaged:  # A single mismatch may have arisen in transit.
-                    await self._client.delete([url])
+                    await self._client.delete([url + _USED_SUFFIX, url])
                     return False
                 was_damaged = True
             else:
