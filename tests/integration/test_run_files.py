@@ -124,7 +124,9 @@ async def test_directory_links_to_the_store_and_is_restored_after_edits(fleet: F
     (outside / "mine").touch()
     (directory / "a").symlink_to(outside)
     await run_files.get_run_directory(RUN, fleet.gateway)
-    assert (read_directory(directory), [*read_directory(outside)]) == ({"a/b": "1", "c": "2"}, ["b", "mine"])
+    assert read_directory(directory, [".backups"]) == {"a/b": "1", "c": "2"}
+    assert [*read_directory(directory / ".backups").values()] == ["edited"]
+    assert [*read_directory(outside)] == ["b", "mine"]
 
 
 async def test_slow_queries_are_repeated_until_all_are_answered(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:

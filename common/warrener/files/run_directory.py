@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import secrets
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,10 +20,12 @@ from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.safe_io import open_directory, open_regular_file
 from warrener.fs.threads import raise_if_cancelled
-from warrener.fs.tree_removal import empty_trash, move_to_trash
 
 CHECKPOINTS_DIR = ".checkpoints"
 """The directory in a run directory that has the checkpoints of jobs. It is not a part of the view."""
+_BACKUPS_DIR = ".backups"
+"""Receives the files that people have written into a run directory."""
+_RESERVED_NAMES = (CHECKPOINTS_DIR, _BACKUPS_DIR)
 
 
 def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore) -> list[Entry]:
@@ -32,7 +35,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     on disk I/O, and may raise `OSError`.
     """
     entries = {entry.path: entry for entry in files.validate() if entry.kind != "removed"}
-    entries = {path: entry for path, entry in entries.items() if path.partition("/")[0] != CHECKPOINTS_DIR}
+    entries = {path: entry for path, entry in entries.items() if path.partition("/")[0] not in _RESERVED_NAMES}
     entries |= {parent: Entry(parent, "directory") for path in entries for parent in iter_parents(path)}
     directory.mkdir(parents=True, exist_ok=True)
     absent = []
@@ -56,21 +59,26 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
 
 def _remove_outdated(directory: Path, entries: dict[str, Entry], store: DirectoryStore) -> Iterator[str]:
     """Remove what differs from the entries, and yield the paths that stay."""
-    pending = [""]
+    pending, outdated, backup_dir = [""], list[Path](), directory / _BACKUPS_DIR / secrets.token_hex(4)
     while pending:
-        prefix, has_trash = pending.pop(), False
-        for path in [*(directory / prefix).iterdir()]:
+        prefix = pending.pop()
+        for path in [path for path in (directory / prefix).iterdir() if prefix or path.name not in _RESERVED_NAMES]:
             raise_if_cancelled()
-            name, mode = prefix + path.name, path.lstat().st_mode
-            if name in entries and _is_current(entries[name], path, mode, store):
-                pending += [f"{name}/"] if stat.S_ISDIR(mode) else []
+            name, stats = prefix + path.name, path.lstat()
+            pending += [f"{name}/"] if stat.S_ISDIR(stats.st_mode) else []
+            if name in entries and _is_current(entries[name], path, stats.st_mode, store):
                 yield name
-            elif stat.S_ISREG(mode):
+            elif stat.S_ISDIR(stats.st_mode):
+                outdated.append(path)
+            elif not stat.S_ISREG(stats.st_mode):
+                path.unlink()
+            elif stats.st_nlink == 1 and stats.st_mode & stat.S_IWUSR:  # A person has written it.
+                (backup_dir / name).parent.mkdir(parents=True, exist_ok=True)
+                path.rename(backup_dir / name)
+            else:
                 store.unlink(path)
-            elif name != CHECKPOINTS_DIR:
-                has_trash |= move_to_trash(path.parent, path.name)
-        if has_trash:
-            empty_trash(directory / prefix, raise_if_cancelled)
+    for path in reversed(outdated):
+        path.rmdir()
 
 
 def _is_current(entry: Entry, path: Path, mode: int, store: DirectoryStore) -> bool:

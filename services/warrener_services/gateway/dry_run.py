@@ -558,9 +558,9 @@ class _RunPredictor:
             for need in cache.get("after", ())
         }
         blockers = [item for items in after.values() for item in items if item.entry is None]
-        found = (
-            body if isinstance(body, _Prediction) else self._list_layers(task, index, _list_read_paths(task.kind, body))
-        )
+        found: list[Layer] | _Prediction = body if isinstance(body, _Prediction) else []
+        if not isinstance(body, _Prediction) and needs_input_digests(spec, body):
+            found = self._list_layers(task, index, _list_read_paths(task.kind, body))
         if isinstance(found, _Prediction) or blockers:
             task_id = compute_task_id(spec, dry_run.root, self._callers)
             blocker = min([found, *blockers] if isinstance(found, _Prediction) else blockers, key=_is_uncertain)
