@@ -119,8 +119,7 @@ class FileRequestHandler:
         return task.result() if task.done() and not task.cancelled() else RunFileResponse(is_pending=True)
 
     def _list_unknown_pages(self, request: RunFileRequest) -> list[str]:
-        layers = (layer for part in (request, *request.queries) for layer in part.layers)
-        digests = {layer.manifest for layer in layers if layer.task == LAYER_PAGE}
+        digests = {layer.manifest for layer in request.all_layers if layer.task == LAYER_PAGE}
         return [digest for digest in digests if self._pages.get((request.project, digest)) is None]
 
     def _expand_request(self, request: RunFileRequest) -> RunFileRequest:

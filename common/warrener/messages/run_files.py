@@ -56,6 +56,11 @@ class RunFileRequest(MessageBody):
     """A `GlobListingSpec`."""
     code_address: UploadDownloadLink | None = None
 
+    @property
+    def all_layers(self) -> list[Layer]:
+        """The layers of the request and of its queries."""
+        return [*self.layers, *(layer for query in self.queries for layer in query.layers)]
+
 
 class DirectoryEntry(MessageModel):
     """An entry of a directory. Only a `file` can be downloaded, which may be a symbolic link to another one.

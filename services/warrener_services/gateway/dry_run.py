@@ -42,7 +42,6 @@ from warrener.events.cache_keys import (
     render_cached_spec,
 )
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
-from warrener.files.layers import DependencyGraph
 from warrener.files.manifest import matches_glob
 from warrener.messages.files import InputDigests, InputQuery, Layer, parse_task_files
 from warrener.messages.run_files import MAX_DRY_RUN_TASKS
@@ -56,6 +55,7 @@ from warrener.scheduling.joins import (
     evaluate_join,
 )
 from warrener.workflows.job_inputs import list_job_words
+from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,

@@ -124,8 +124,7 @@ class SiteFileClient:
         for worker in await gateway.read(lambda tx: self._list_workers(tx, run, task_queue)):
             if len(self._silent) >= _MAX_SILENT_WORKERS:
                 break
-            has_layers = any(part.layers for part in (request, *request.queries))
-            is_elsewhere = has_layers and run is not None and run.site not in (None, worker.site)
+            is_elsewhere = request.all_layers and run is not None and run.site not in (None, worker.site)
             own = request.model_copy(update={"to": worker.name, "run_site": run.site if run and is_elsewhere else ""})
             try:
                 response = await self._exchange(partial(self._send, worker), own, wait=wait)
@@ -151,7 +150,7 @@ class SiteFileClient:
 
     def _list_workers(self, tx: Transaction, run: RunRow | None, task_queue: str) -> list[WorkerRow]:
         """Return the job workers that can answer, best first, and at most two that serve the same queues."""
-        now, location = self._gateway.clock.now(), run and run.location
+        now, location = self._gateway.clock.now(), None if run is None else run.location
         similar: dict[object, list[WorkerRow]] = {}
         for worker in sorted(
             tx.workers.list_serving(self._project, now), key=lambda w: (not w.is_at(location), w.name)

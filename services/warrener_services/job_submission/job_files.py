@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, 
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -175,10 +175,9 @@ class JobFiles:
 
     async def examine(self, request: RunFileRequest, env: Mapping[str, str]) -> RunFileResponse:
         """Answer a gateway's queries as those of a scheduler, or another request of a dry run."""
-        run_site = RunSite.model_construct(name=request.run_site) if request.run_site else None
-        dispatch = Dispatch.model_construct(
-            project=request.project, run_site=run_site, code_address=request.code_address
-        )
+        fields: dict[str, Any] = {"project": request.project, "code_address": request.code_address}
+        fields["run_site"] = RunSite.model_construct(name=request.run_site) if request.run_site else None
+        dispatch = Dispatch.model_construct(**fields)  # Only these fields are needed to find files.
         try:
             if request.glob is not None:
                 upstream = await self.open(dispatch).load(request.layers)
@@ -192,6 +191,7 @@ class JobFiles:
             return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
 
     async def _list_items(self, dispatch: Dispatch, glob: GlobListingSpec, upstream: FileView) -> list[Json]:
+        items: dict[str, Json] | None
         if is_url(glob.pattern):
             items = await list_url_glob_items(glob, self._url_inputs.get_transfer(glob.pattern))
         else:
@@ -202,7 +202,7 @@ class JobFiles:
                 self.access,
                 await self.open(dispatch).load_upload(glob.code),
             )
-        return [*items.values()][: MAX_DRY_RUN_TASKS + 1]
+        return [*(items or {}).values()][: MAX_DRY_RUN_TASKS + 1]
 
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self.open(dispatch, report_wait)

@@ -20,12 +20,12 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedE
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.files.layers import list_run_layers
 from warrener.files.manifest import Manifest, overlay
 from warrener.files.workspace import open_store
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome
+from warrener.workflows.layers import list_run_layers
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener_services.scheduler.handlers import submissions

@@ -16,10 +16,10 @@ from fastapi.responses import StreamingResponse
 from warrener.api.run_files import RunDirectoryView, RunFilePageView
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
 from warrener.db.rows.runs import RunRow
-from warrener.files.layers import list_run_layers
 from warrener.files.manifest import is_inner_path
 from warrener.messages.files import Layer
 from warrener.messages.run_files import MAX_PATH_LENGTH, RunFileResponse
+from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router

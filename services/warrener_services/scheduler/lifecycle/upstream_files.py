@@ -15,10 +15,10 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.files.layers import DependencyGraph
 from warrener.files.manifest import NO_TASK
 from warrener.messages.files import MAX_LAYERS, UNKNOWN_MANIFEST, Layer, parse_task_files
 from warrener.scheduling.wait_state import MergedManifest
+from warrener.workflows.layers import DependencyGraph
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task
 from warrener_services.scheduler.tick.tick import Tick
 

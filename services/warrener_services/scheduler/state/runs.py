@@ -22,10 +22,10 @@ from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
-from warrener.files.layers import DependencyGraph
 from warrener.messages.submissions import SubmissionResult
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.run_throttle import RunThrottle
+from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.planning.run_admission import RunQuotaTracker
 
 MAX_CACHED_RUNS = 2_000
