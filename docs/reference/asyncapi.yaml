@@ -148,8 +148,6 @@ channels:
         $ref: '#/components/messages/full-log'
       run-file:
         $ref: '#/components/messages/run-file'
-      cache-probe:
-        $ref: '#/components/messages/cache-probe'
       sensor-results:
         $ref: '#/components/messages/sensor-results'
     bindings:
@@ -215,8 +213,6 @@ channels:
         $ref: '#/components/messages/full-log-request'
       run-file-request:
         $ref: '#/components/messages/run-file-request'
-      cache-probe-request:
-        $ref: '#/components/messages/cache-probe-request'
     bindings:
       amqp:
         is: routingKey
@@ -525,7 +521,6 @@ operations:
     messages:
     - $ref: '#/channels/worker-responses/messages/full-log'
     - $ref: '#/channels/worker-responses/messages/run-file'
-    - $ref: '#/channels/worker-responses/messages/cache-probe'
     - $ref: '#/channels/worker-responses/messages/sensor-results'
   send-worker-inbox:
     action: send
@@ -546,7 +541,6 @@ operations:
     messages:
     - $ref: '#/channels/gateway-requests/messages/full-log-request'
     - $ref: '#/channels/gateway-requests/messages/run-file-request'
-    - $ref: '#/channels/gateway-requests/messages/cache-probe-request'
   send-attribute-requests:
     action: send
     channel:
@@ -619,26 +613,6 @@ operations:
     - $ref: '#/channels/task-events/messages/events'
 components:
   messages:
-    cache-probe-request:
-      name: cache-probe-request/1
-      summary: A gateway's request to a job worker during a dry run. The worker changes nothing.
-      contentType: application/json
-      payload:
-        $ref: '#/components/schemas/CacheProbeRequest'
-      bindings:
-        amqp:
-          messageType: cache-probe-request/1
-          bindingVersion: 0.3.0
-    cache-probe:
-      name: cache-probe/1
-      summary: A job worker's response to a `CacheProbeRequest`. `problem` names a missing input or a damaged output.
-      contentType: application/json
-      payload:
-        $ref: '#/components/schemas/CacheProbeResponse'
-      bindings:
-        amqp:
-          messageType: cache-probe/1
-          bindingVersion: 0.3.0
     events:
       name: events/1
       summary: A batch of run events or task events, published with the routing key `runs` or `tasks`.
@@ -849,7 +823,7 @@ components:
           bindingVersion: 0.3.0
     run-file-request:
       name: run-file-request/1
-      summary: A gateway's request to a worker for one page of a file, or of a directory listing, in a run directory.
+      summary: A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/RunFileRequest'
@@ -859,10 +833,10 @@ components:
           bindingVersion: 0.3.0
     run-file:
       name: run-file/1
-      summary: One page of a file or of a directory listing. `next` is the start of the following page, if there is one.
+      summary: The response to a `RunFileRequest`. Only the fields for its action are set.
       contentType: application/json
       payload:
-        $ref: '#/components/schemas/RunFilePage'
+        $ref: '#/components/schemas/RunFileResponse'
       bindings:
         amqp:
           messageType: run-file/1
@@ -934,6 +908,31 @@ components:
             type: string
             description: hex of HMAC-SHA256(submit.key, body)
   schemas:
+    AbsentFiles:
+      description: Files that a run directory does not show. `paths` has the first few.
+      properties:
+        count:
+          default: 0
+          maximum: 4611686018427387904
+          minimum: 0
+          title: Count
+          type: integer
+        size_bytes:
+          default: 0
+          maximum: 4611686018427387904
+          minimum: 0
+          title: Size Bytes
+          type: integer
+        paths:
+          default: []
+          items:
+            maxLength: 4096
+            type: string
+          maxItems: 20
+          title: Paths
+          type: array
+      title: AbsentFiles
+      type: object
     AlertMessage:
       description: 'A message that raises or resolves an alert, sent by a service without database access.
 
@@ -1142,6 +1141,11 @@ components:
           - $ref: '#/components/schemas/TargetJobReport'
           - type: 'null'
           default: null
+        files:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
         is_uncacheable:
           default: false
           title: Is Uncacheable
@@ -1328,192 +1332,6 @@ components:
       - minimum
       - running
       title: AutoscalerStatus
-      type: object
-    CacheProbeRequest:
-      description: 'A gateway''s request to a job worker during a dry run. The worker changes nothing.
-
-
-        With `job`, the worker hashes the inputs that the job would have if the attempts in `holders` were restored first.
-
-        With `glob`, it lists the items of a map in the same situation. Otherwise it checks that their outputs are intact.
-
-        The response is published with the routing key `reply.<token>`.'
-      properties:
-        to:
-          default: ''
-          maxLength: 255
-          title: To
-          type: string
-        expires_at:
-          anyOf:
-          - format: date-time
-            type: string
-          - type: 'null'
-          default: null
-          title: Expires At
-        kid:
-          default: ''
-          pattern: ^[0-9a-f]{0,32}$
-          title: Kid
-          type: string
-        project:
-          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
-          title: Project
-          type: string
-        kind:
-          const: cache-probe-request/1
-          default: cache-probe-request/1
-          title: Kind
-          type: string
-        token:
-          pattern: ^[0-9a-z]{1,32}$
-          title: Token
-          type: string
-        probe:
-          pattern: ^[0-9a-z]{1,32}$
-          title: Probe
-          type: string
-        holders:
-          items:
-            $ref: '#/components/schemas/AttemptScopedModel'
-          maxItems: 20000
-          title: Holders
-          type: array
-        task_queue:
-          default: ''
-          maxLength: 67108864
-          title: Task Queue
-          type: string
-        job:
-          anyOf:
-          - additionalProperties: true
-            type: object
-          - type: 'null'
-          default: null
-          title: Job
-        glob:
-          anyOf:
-          - additionalProperties: true
-            type: object
-          - type: 'null'
-          default: null
-          title: Glob
-        temporary:
-          default: []
-          items:
-            maxLength: 67108864
-            type: string
-          maxItems: 1000
-          title: Temporary
-          type: array
-        checks_image:
-          default: false
-          title: Checks Image
-          type: boolean
-        is_fast:
-          default: false
-          title: Is Fast
-          type: boolean
-        code_address:
-          anyOf:
-          - $ref: '#/components/schemas/UploadDownloadLink'
-          - type: 'null'
-          default: null
-      required:
-      - holders
-      - kind
-      - probe
-      - project
-      - token
-      title: CacheProbeRequest
-      type: object
-    CacheProbeResponse:
-      description: A job worker's response to a `CacheProbeRequest`. `problem` names a missing input or a damaged output.
-      properties:
-        to:
-          default: ''
-          maxLength: 255
-          title: To
-          type: string
-        expires_at:
-          anyOf:
-          - format: date-time
-            type: string
-          - type: 'null'
-          default: null
-          title: Expires At
-        kid:
-          default: ''
-          pattern: ^[0-9a-f]{0,32}$
-          title: Kid
-          type: string
-        project:
-          default: default
-          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
-          title: Project
-          type: string
-        kind:
-          const: cache-probe/1
-          default: cache-probe/1
-          title: Kind
-          type: string
-        is_pending:
-          default: false
-          title: Is Pending
-          type: boolean
-        lacks_temporary:
-          default: false
-          title: Lacks Temporary
-          type: boolean
-        inputs:
-          anyOf:
-          - $ref: '#/components/schemas/InputDigests'
-          - type: 'null'
-          default: null
-        items:
-          anyOf:
-          - items: {}
-            maxItems: 20001
-            type: array
-          - type: 'null'
-          default: null
-          title: Items
-        problem:
-          default: ''
-          maxLength: 1000
-          title: Problem
-          type: string
-        is_task_error:
-          default: false
-          title: Is Task Error
-          type: boolean
-      title: CacheProbeResponse
-      type: object
-      required:
-      - kind
-    CachedJobOptions:
-      description: What a worker needs to know about a job whose result will be cached, or is being restored from the cache.
-      properties:
-        inputs_stamp:
-          anyOf:
-          - maxLength: 255
-            type: string
-          - type: 'null'
-          default: null
-          title: Inputs Stamp
-        is_fast:
-          default: false
-          title: Is Fast
-          type: boolean
-        may_link:
-          default: false
-          title: May Link
-          type: boolean
-        takes_temporary:
-          default: false
-          title: Takes Temporary
-          type: boolean
-      title: CachedJobOptions
       type: object
     CancelRunsMessage:
       description: A request to cancel runs. It requires the same key and permissions as a submission.
@@ -1719,39 +1537,6 @@ components:
       - seq
       title: ClaimRejection
       type: object
-    UploadDownloadLink:
-      description: 'The parameters of the signed URL from which a worker downloads a job''s code package.
-
-
-        Any gateway serves `GET /api/v1/code-packages/DIGEST/chunks/N?until_s=…&signature=…`.'
-      properties:
-        chunks:
-          maximum: 1000
-          minimum: 1
-          title: Chunks
-          type: integer
-        until_s:
-          maximum: 9007199254740992
-          minimum: 0
-          title: Until S
-          type: integer
-        signature:
-          pattern: ^[0-9a-f]{32}$
-          title: Signature
-          type: string
-        run_signature:
-          anyOf:
-          - pattern: ^[0-9a-f]{32}$
-            type: string
-          - type: 'null'
-          default: null
-          title: Run Signature
-      required:
-      - chunks
-      - until_s
-      - signature
-      title: UploadDownloadLink
-      type: object
     DeletedQueueNotice:
       description: A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting
         in it.
@@ -1771,15 +1556,15 @@ components:
       title: DeletedQueueNotice
       type: object
     DirectoryEntry:
-      description: 'An entry of a directory. Only a `file` can be downloaded.
+      description: 'An entry of a directory. Only a `file` can be downloaded, which may be a symbolic link to another one.
 
 
-        `other` covers symbolic links, special files, and names that have control characters or are not UTF-8. Such
+        `other` covers other links, and names that have control characters or are not UTF-8. Such characters are replaced
 
-        characters are replaced with U+FFFD.'
+        with U+FFFD.'
       properties:
         name:
-          maxLength: 255
+          maxLength: 4096
           title: Name
           type: string
         type:
@@ -1904,54 +1689,25 @@ components:
           minimum: 1
           title: First Attempt
           type: integer
-        iteration:
-          default: 1
-          maximum: 2147483647
-          minimum: 1
-          title: Iteration
-          type: integer
-        stale_outputs:
+        layers:
           default: []
           items:
-            maxItems: 3
-            minItems: 3
-            prefixItems:
-            - maximum: 2147483647
-              minimum: 0
-              type: integer
-            - maximum: 2147483647
-              minimum: 0
-              type: integer
-            - maximum: 2147483647
-              minimum: 0
-              type: integer
-            type: array
-          maxItems: 1000
-          title: Stale Outputs
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
           type: array
-        cache_attempts:
-          default: 0
-          maximum: 2147483647
-          minimum: 0
-          title: Cache Attempts
-          type: integer
+        is_fast:
+          default: true
+          title: Is Fast
+          type: boolean
+        is_cached:
+          default: false
+          title: Is Cached
+          type: boolean
         has_auto_memory:
           default: false
           title: Has Auto Memory
           type: boolean
-        cache:
-          anyOf:
-          - $ref: '#/components/schemas/CachedJobOptions'
-          - type: 'null'
-          default: null
-        recreates:
-          anyOf:
-          - maximum: 2147483647
-            minimum: 0
-            type: integer
-          - type: 'null'
-          default: null
-          title: Recreates
         code_address:
           anyOf:
           - $ref: '#/components/schemas/UploadDownloadLink'
@@ -2154,6 +1910,7 @@ components:
       - timeout
       - stage
       - env
+      - missing
       - template
       - before
       - after
@@ -2738,31 +2495,108 @@ components:
       title: HostAttributes
       type: object
     InputDigests:
-      description: 'The digests of a job''s input files.
-
-
-        `files` maps each path to a digest of its content. Too many files are combined by directory. `stamp` also covers
-
-        their inodes and timestamps, so it reveals a file that was changed and then changed back.'
+      description: The answer to an `InputQuery`, or the reason why there is none.
       properties:
-        files:
+        n:
+          title: N
+          type: integer
+        digest:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Digest
+          type: string
+        parts:
           additionalProperties:
             maxLength: 255
             type: string
-          maxProperties: 200
+          default: {}
+          maxProperties: 100
           propertyNames:
             maxLength: 200
-          title: Files
+          title: Parts
           type: object
-        stamp:
-          maxLength: 255
-          title: Stamp
+        project_outputs:
+          anyOf:
+          - pattern: ^[0-9a-f]{0,32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Project Outputs
+        missing:
+          default: []
+          items:
+            type: integer
+          maxItems: 5000
+          title: Missing
+          type: array
+        change:
+          default: ''
+          maxLength: 1000
+          title: Change
           type: string
+        problem:
+          default: ''
+          maxLength: 1000
+          title: Problem
+          type: string
+        is_task_error:
+          default: false
+          title: Is Task Error
+          type: boolean
       required:
-      - files
-      - stamp
+      - n
       title: InputDigests
       type: object
+    InputQuery:
+      description: A request for the digests of what a job would read.
+      properties:
+        n:
+          title: N
+          type: integer
+        job:
+          additionalProperties: true
+          title: Job
+          type: object
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+        time_s:
+          anyOf:
+          - type: number
+          - type: 'null'
+          default: null
+          title: Time S
+        recorded:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+      required:
+      - n
+      - job
+      title: InputQuery
+      type: object
+    Layer:
+      maxItems: 3
+      minItems: 2
+      prefixItems:
+      - title: Task
+        type: integer
+      - pattern: ^[0-9a-f]{64}$
+        title: Manifest
+        type: string
+      - default: false
+        title: Is Direct
+        type: boolean
+      type: array
     LeaseExtension:
       description: The reply to a heartbeat. The leases of these attempts restart at the time when heartbeat `seq` was sent.
       properties:
@@ -2782,6 +2616,23 @@ components:
       - attempts
       title: LeaseExtension
       type: object
+    ListedFile:
+      maxItems: 4
+      minItems: 4
+      prefixItems:
+      - title: Task
+        type: integer
+      - maxLength: 4096
+        title: Path
+        type: string
+      - maximum: 4611686018427387904
+        minimum: 0
+        title: Size Bytes
+        type: integer
+      - maxLength: 64
+        title: Digest
+        type: string
+      type: array
     LogBatch:
       description: A batch of log chunks from one worker. It is sent to the same queue as the attempts' reports, ahead of
         them.
@@ -3548,9 +3399,138 @@ components:
       - run
       title: RunCompletionStatus
       type: object
-    RunFilePage:
-      description: One page of a file or of a directory listing. `next` is the start of the following page, if there is
-        one.
+    RunFileRequest:
+      description: 'A gateway''s request to a job worker. The response is published with the routing key `reply.<token>`.
+
+
+        - `read` returns a page of the file or directory `path` among the files of `layers`.
+
+        - `view` makes the directory of `run` show the files of `layers`.
+
+        - `list` returns a page of the files in each of `layers`, which may also be manifests of inputs.
+
+        - `inputs` answers the first few `queries`.
+
+        - `glob` lists the items of a map.
+
+        - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
+
+        - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.'
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: run-file-request/1
+          default: run-file-request/1
+          title: Kind
+          type: string
+        token:
+          default: '0'
+          pattern: ^[0-9a-z]{1,32}$
+          title: Token
+          type: string
+        id:
+          default: '0'
+          pattern: ^[0-9a-z]{1,32}$
+          title: Id
+          type: string
+        action:
+          enum:
+          - read
+          - view
+          - list
+          - inputs
+          - glob
+          - deleted
+          - remember
+          title: Action
+          type: string
+        run:
+          anyOf:
+          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Run
+        run_site:
+          default: ''
+          maxLength: 67108864
+          title: Run Site
+          type: string
+        layers:
+          default: []
+          items:
+            $ref: '#/components/schemas/Layer'
+          maxItems: 4000
+          title: Layers
+          type: array
+        pages:
+          default: {}
+          maxProperties: 1
+          patternProperties:
+            ^[0-9a-f]{64}$:
+              items:
+                $ref: '#/components/schemas/Layer'
+              maxItems: 4000
+              type: array
+          title: Pages
+          type: object
+        path:
+          default: ''
+          maxLength: 4096
+          title: Path
+          type: string
+        start:
+          default: 0
+          maximum: 1125899906842624
+          minimum: 0
+          title: Start
+          type: integer
+        queries:
+          default: []
+          items:
+            $ref: '#/components/schemas/InputQuery'
+          title: Queries
+          type: array
+        glob:
+          anyOf:
+          - additionalProperties: true
+            type: object
+          - type: 'null'
+          default: null
+          title: Glob
+        code_address:
+          anyOf:
+          - $ref: '#/components/schemas/UploadDownloadLink'
+          - type: 'null'
+          default: null
+      required:
+      - action
+      - kind
+      - project
+      title: RunFileRequest
+      type: object
+    RunFileResponse:
+      description: The response to a `RunFileRequest`. Only the fields for its action are set.
       properties:
         to:
           default: ''
@@ -3579,19 +3559,26 @@ components:
           default: run-file/1
           title: Kind
           type: string
+        is_pending:
+          default: false
+          title: Is Pending
+          type: boolean
+        unknown_pages:
+          default: []
+          items:
+            pattern: ^[0-9a-f]{64}$
+            type: string
+          maxItems: 4000
+          title: Unknown Pages
+          type: array
         error:
           default: ''
           maxLength: 1000
           title: Error
           type: string
-        waiting:
-          default: ''
-          maxLength: 1000
-          title: Waiting
-          type: string
-        is_unattended:
+        is_unreachable:
           default: false
-          title: Is Unattended
+          title: Is Unreachable
           type: boolean
         content:
           default: ''
@@ -3613,10 +3600,10 @@ components:
           minimum: 0
           title: Size Bytes
           type: integer
-        version:
+        digest:
           default: ''
-          maxLength: 100
-          title: Version
+          maxLength: 64
+          title: Digest
           type: string
         next:
           anyOf:
@@ -3626,73 +3613,54 @@ components:
           - type: 'null'
           default: null
           title: Next
-      title: RunFilePage
-      type: object
-      required:
-      - kind
-    RunFileRequest:
-      description: 'A gateway''s request to a worker for one page of a file, or of a directory listing, in a run directory.
-
-
-        The response is published with the routing key `reply.<token>`.'
-      properties:
-        to:
+        local_path:
           default: ''
-          maxLength: 255
-          title: To
+          maxLength: 4096
+          title: Local Path
           type: string
-        expires_at:
+        remote:
+          $ref: '#/components/schemas/AbsentFiles'
+          default:
+            count: 0
+            size_bytes: 0
+            paths: []
+        lost:
+          $ref: '#/components/schemas/AbsentFiles'
+          default:
+            count: 0
+            size_bytes: 0
+            paths: []
+        answers:
+          default: []
+          items:
+            $ref: '#/components/schemas/InputDigests'
+          title: Answers
+          type: array
+        files:
+          default: []
+          items:
+            $ref: '#/components/schemas/ListedFile'
+          title: Files
+          type: array
+        tasks:
+          default: []
+          items:
+            type: integer
+          maxItems: 20000
+          title: Tasks
+          type: array
+        items:
           anyOf:
-          - format: date-time
-            type: string
+          - items: {}
+            maxItems: 20001
+            type: array
           - type: 'null'
           default: null
-          title: Expires At
-        kid:
-          default: ''
-          pattern: ^[0-9a-f]{0,32}$
-          title: Kid
-          type: string
-        project:
-          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
-          title: Project
-          type: string
-        kind:
-          const: run-file-request/1
-          default: run-file-request/1
-          title: Kind
-          type: string
-        worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
-          title: Worker
-          type: string
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        path:
-          maxLength: 4096
-          title: Path
-          type: string
-        start:
-          maximum: 1125899906842624
-          minimum: 0
-          title: Start
-          type: integer
-        token:
-          pattern: ^[0-9a-z]{1,32}$
-          title: Token
-          type: string
+          title: Items
+      title: RunFileResponse
+      type: object
       required:
       - kind
-      - path
-      - project
-      - run
-      - start
-      - token
-      - worker
-      title: RunFileRequest
-      type: object
     RunSite:
       description: The site that holds a run's directory. It is sent to a job that runs at a different site.
       properties:
@@ -4590,6 +4558,26 @@ components:
       - phase
       title: TargetJobReport
       type: object
+    TaskFiles:
+      maxItems: 4
+      prefixItems:
+      - default: ''
+        pattern: ^(?:[0-9a-f]{64})?$
+        title: Outputs
+        type: string
+      - default: ''
+        pattern: ^[0-9a-f]{0,32}$
+        title: Output Digest
+        type: string
+      - default: ''
+        pattern: ^(?:[0-9a-f]{64})?$
+        title: Inputs
+        type: string
+      - default: ''
+        pattern: ^[0-9a-f]{0,32}$
+        title: Input Digest
+        type: string
+      type: array
     TaskKind:
       description: The kind of a task. Workers run the first four kinds, and the scheduler handles the others itself.
       enum:
@@ -4603,6 +4591,38 @@ components:
       - driver
       title: TaskKind
       type: string
+    UploadDownloadLink:
+      description: 'The parameters of the signed URL from which a worker downloads the uploaded files of a workflow.
+
+
+        Any gateway serves `GET /api/v1/uploads/manifests/MANIFEST/chunks?content=…&until_s=…&signature=…`.'
+      properties:
+        manifest:
+          pattern: ^[0-9a-f]{64}$
+          title: Manifest
+          type: string
+        until_s:
+          maximum: 9007199254740992
+          minimum: 0
+          title: Until S
+          type: integer
+        signature:
+          pattern: ^[0-9a-f]{32}$
+          title: Signature
+          type: string
+        run_signature:
+          anyOf:
+          - pattern: ^[0-9a-f]{32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Run Signature
+      required:
+      - manifest
+      - until_s
+      - signature
+      title: UploadDownloadLink
+      type: object
     WorkerSlotLimit:
       description: The number of slots that a worker may use from now on, or `None` for all. Running attempts continue.
       properties:
