@@ -28,7 +28,6 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.workflows.layers import list_run_layers
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener_services.scheduler.handlers import submissions
 from warrener_services.scheduler.lifecycle import expansion
 
 pytestmark = pytest.mark.expensive
@@ -182,8 +181,8 @@ def test_rerunning_a_reader_recreates_its_input(
 def test_run_that_is_stored_in_chunks_gets_its_helpers_afterwards(
     harness: Pipelines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(submissions, "LARGE_RUN_TASKS", 0)
-    monkeypatch.setattr(expansion, "CHUNK_TASKS", 1)
+    monkeypatch.setattr(expansion, "LARGE_RUN_TASKS", 0)
+    monkeypatch.setattr(expansion, "CHUNK_ROWS", 1)
     tasks = {
         name: step([need], name, temporary=name != "d") for name, need in zip("abcd", ["data/A", *"abc"], strict=True)
     }

@@ -147,8 +147,8 @@ def test_gather_over_more_manifests_than_fit_into_a_dispatch(is_map: bool) -> No
     tasks = {"a": job(for_each=[*range(size)])} if is_map else {f"t{n}": job() for n in range(size)}
     driver = FileDriver({**tasks, "last": job()}, **{"finally": ["last"]})
     harness, worker = driver.harness, driver.worker
-    worker.slots = 500
-    while dispatches := [one for one in driver._list_dispatches() if not one.task_name.startswith("last")]:
+    worker.slots = 200
+    while dispatches := [one for one in driver._list_dispatches() if not one.task_name.startswith("last")][:500]:
         harness.deliver(worker.claim(*dispatches))
         grants, worker.grants = worker.grants, []
         harness.deliver(*(worker.report(one, files=TaskFiles(driver._save([f"{one.n}"]))) for one in grants))
