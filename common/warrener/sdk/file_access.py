@@ -197,7 +197,7 @@ def _add(paths: set[str], path: str) -> None:
 
 
 def _truncate(names: Sequence[str]) -> list[str]:
-    kept, size_bytes = [], 0
+    kept, size_bytes = list[str](), 0
     for name in (name.encode("utf-8", "replace").decode()[:1_000] for name in names):
         if (size_bytes := size_bytes + len(json.dumps(name)) + 1) > _MAX_REPORT_BYTES and kept:
             break

@@ -255,7 +255,7 @@ def _list_code(reader: SourceReader, directories: Mapping[str, Path]) -> list[En
 
 def _list_read_files(reader: SourceReader, directory: Path, used: UsedFiles) -> list[Entry]:
     """Return the files that a function has read in place, apart from those that it has also written."""
-    entries = []
+    entries: list[Entry] = []
     for name in {*used.read}.difference(used.written):
         with suppress(OSError, ValueError):
             entries += (
