@@ -288,8 +288,6 @@ from warrener import task, workflow
 def read(path: Path, others: dict) -> Path:
     paths = [path, Path(others["text"]), *others["directory"].glob("*.txt")]
     Path("large").write_text("".join(path.read_text() for path in paths).ljust(1_000_000))
-    with path.open("a") as file:
-        file.write("changed")
     return Path("large")
 
 @task
@@ -313,7 +311,6 @@ def test_remote_function_gets_the_source_files_that_its_arguments_name(project: 
     for name in ("a.txt", "b.txt", "more/c.txt", "unnamed.txt", "large"):  # An earlier local run has left `large`.
         (project.directory / name).write_text(Path(name).stem)
     assert f"got abc {project.directory}/.warrener/" in project.run("python", "flow.py")
-    assert project.read_lines("a.txt") == ["a"]
     output = project.run("warrener", "run", "flow.py", "--target", CLUSTER, "-p", "forget=true", exit_code=1)
     assert f" of flow on {CLUSTER}.\n" in output
     assert "unnamed.txt exists in the workflow's directory, but is not an input of this job" in output

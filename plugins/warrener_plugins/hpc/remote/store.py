@@ -89,7 +89,7 @@ class SshContentStore:
         self._connection, self._project, self.name = connection, project, name
 
     async def find_missing(self, keys: Collection[str]) -> set[str]:
-        return {*keys}.intersection(await self._call(_NAMES, "find_missing", keys=[*keys]))
+        return {*keys} & {*await self._call(_NAMES, "find_missing", keys=[*keys])}
 
     async def list_contents(self) -> Sequence[StoredContent]:
         return [
@@ -104,7 +104,7 @@ class SshContentStore:
         batches = _read_batches(files, large)
         while True:
             async with self._connection.chunk_semaphore:
-                if not (contents := await run_in_thread(next, batches, {})):
+                if not (contents := await run_in_thread(next, batches, dict[str, bytes]())):
                     break
                 if not await self._call(_BOOL, "put_batch", contents=contents):
                     raise DigestMismatchError("a file changed while it was uploaded")
