@@ -399,8 +399,9 @@ class _OutputScan:
     def _scan_private_dir(self) -> None:
         found = dict(_walk(self._job_dir, "", is_lenient=bool(self._plan.outputs), outputs=self._outputs))
         found |= {name: _refresh(self._job_dir / name) or found[name] for name in found.keys() & self._inputs.keys()}
+        downloads = _list_downloads(self._plan.inputs).difference(self._plan.outputs)
         for name, stats in found.items():
-            if name in self._outputs:
+            if name in self._outputs and name not in downloads:
                 self._add(name, self._job_dir / name, stats)
             elif name in self._inputs:
                 self._check_input(self._inputs[name], stats)
@@ -515,6 +516,14 @@ class _OutputScan:
         if self._plan.outputs:
             raise TaskFailedError(FailureCause.ERROR, f"the output {name} {problem}")
         self._discarded.append(name)
+
+
+def _list_downloads(inputs: Sequence[Entry]) -> set[str]:
+    """Return the paths that exist only because inputs are URLs, whose buckets have links such as `s3:/bucket`."""
+    links = [entry for entry in inputs if entry.kind == "link" and entry.path.partition("/")[0].endswith(":")]
+    buckets = PathPatterns([path for link in links for path in (link.path, link.resolved_target)])
+    paths = [entry.path for entry in inputs if entry.path in buckets] if links else []
+    return {name for path in paths for name in (path, *iter_parents(path))}
 
 
 def iter_project_files(directory: Path, patterns: Iterable[str]) -> Iterator[tuple[str, Path, os.stat_result]]:

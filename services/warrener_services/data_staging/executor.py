@@ -192,6 +192,8 @@ class StageExecutor:
                 if not (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:
                     return await files.handle(request)
                 return [{"n": one.n, "digest": await self._hash_sources(one.job, files)} for one in request.queries]
+            if "items" in dispatch.body:
+                assignment.parse_spec(StageTaskSpec)  # This rejects invalid items before their sources are read.
             # The digest comes first, so that a later change is noticed. For a glob, that is before its first page.
             digest = "" if dispatch.body.get("item_count") else await self._hash_sources(dispatch.body, files)
             output = await self._execute(assignment, run)
