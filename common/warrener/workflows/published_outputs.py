@@ -92,7 +92,8 @@ class PublishResult(NamedTuple):
         if self.superseded:
             warnings.append(
                 f"did not publish {format_names([*self.superseded])}, because the newer run "
-                f"{next(iter(self.superseded.values()))} has published there; start a new run to replace its results"
+                f"{next(iter(self.superseded.values()))} has published there; "
+                "to replace its results, start a new run that has no earlier logical time"
             )
         return warnings
 
