@@ -388,6 +388,8 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         return False
     if unresolved_spec.get("attempt") and TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec:
         return True  # The spec is built when it is dispatched, and has no template whose errors could be found now.
+    if "cache" in unresolved_spec.get("data", ()) and not row.policy.has_start_gate:
+        return True  # The cache lookup, which comes next, renders the spec and reports its errors.
     spec = serialize_spec(
         row,
         resolve_spec(
