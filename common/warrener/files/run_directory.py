@@ -38,7 +38,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     entries = {path: entry for path, entry in entries.items() if path.partition("/")[0] not in _RESERVED_NAMES}
     entries |= {parent: Entry(parent, "directory") for path in entries for parent in iter_parents(path)}
     directory.mkdir(parents=True, exist_ok=True)
-    absent = []
+    absent, can_clone = [], True
     with open_directory(directory) as dir_fd:
         with suppress(OSError):  # Some cluster file systems have no locks.
             fcntl.flock(dir_fd, fcntl.LOCK_EX)
@@ -51,7 +51,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
                 (directory / name).symlink_to(entry.target)
             else:
                 try:
-                    _add_file(entry, directory / name, store)
+                    can_clone = _add_file(entry, directory / name, store, can_clone=can_clone)
                 except FileNotFoundError:
                     absent.append(entry)
     return absent
@@ -93,22 +93,24 @@ def _is_current(entry: Entry, path: Path, mode: int, store: DirectoryStore) -> b
     return False
 
 
-def _add_file(entry: Entry, path: Path, store: DirectoryStore) -> None:
-    """Clone or link stored content. It is copied only if the file system can do neither, or if its mode differs."""
+def _add_file(entry: Entry, path: Path, store: DirectoryStore, *, can_clone: bool) -> bool:
+    """Clone or link stored content, and return whether it was cloned. It is copied only if neither is possible."""
     with store.open(entry.key) as content:
-        with path.open("xb") as file:
-            if try_reflink(content, file.fileno()):
-                _finish_copy(entry, file.fileno(), store)
-                return
-        path.unlink()
+        if can_clone:
+            with path.open("xb") as file:
+                if try_reflink(content, file.fileno()):
+                    _finish_copy(entry, file.fileno(), store)
+                    return True
+            path.unlink()
         if not (os.fstat(content).st_mode ^ entry.mode) & stat.S_IXUSR:
             with suppress(OSError), store.digests.keep_digest(content):
                 os.link(store.get_path(entry.key), path)
-                return
+                return False
         with path.open("xb") as file:
             file.writelines(read_chunks(content))
             file.flush()
             _finish_copy(entry, file.fileno(), store)
+    return False
 
 
 def _finish_copy(entry: Entry, descriptor: int, store: DirectoryStore) -> None:
