@@ -69,7 +69,7 @@ x-site: &site
   WARRENER_BROKER_FILE: /run/secrets/broker-worker
   WARRENER_SITE: compose
   WARRENER_SITE_ROOT: /site
-  WARRENER_GATEWAY: http://gateway:8080 # Workers download code packages from here.
+  WARRENER_GATEWAY: http://gateway:8080 # Workers download uploaded files from here.
   WARRENER_SLOTS: ${STACK_SLOTS:-4}
   WARRENER_LOAD_THROTTLE: ${STACK_LOAD_THROTTLE:-true}
   UV_CACHE_DIR: /site/.cache/uv

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from warrener.client.state_directory import STATE_DIR_NAME
-from warrener.core.errors import ConflictError, NotFoundError, TaskFailedError
+from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir
+from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
@@ -86,10 +86,11 @@ def download_results(
         )
         return PublishedFiles("", [], 0, [], 0, [warning])
     try:
-        (directory / STATE_DIR_NAME).mkdir(exist_ok=True)
+        if not (directory / STATE_DIR_NAME).exists():
+            create_state_dir(directory / STATE_DIR_NAME)
         with tempfile.TemporaryDirectory(prefix="download-", dir=directory / STATE_DIR_NAME) as scratch:
             return _deliver(client, run.id, directory.resolve(), Path(scratch), notify)
-    except (OSError, TaskFailedError, NotFoundError) as error:
+    except (OSError, TaskFailedError, NotFoundError, InvalidSettingsError) as error:
         raise ConflictError(
             f"the results of run {run.id} cannot be published in {directory}: {error}; "
             f"to try again: warrener status {run.id} --watch"

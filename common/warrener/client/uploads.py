@@ -171,10 +171,14 @@ def list_needed_sources(definition: WorkflowDefinition, param_sets: Iterable[Map
     directory, found = str(definition.directory), dict[str, Entry]()
     code = {**(definition.definition.get("code") or {}), "digest": "0" * 64, "directory": directory}
     relative = WorkflowDefinition.parse(update_fields(definition.definition, {"code": code}))
-    for entry in (entry for params in param_sets for entry in list_sources(relative, params)):
+    try:
+        entries = {entry for params in param_sets for entry in list_sources(relative, params)}
+    except OSError as error:
+        raise InvalidRequestError(f"a file of the workflow cannot be uploaded: {error}") from error
+    for entry in sorted(entries):
         path = normalize_path(entry.path)
-        if entry.kind == "link" or path in ("", ".") or (path[0] == "/" and not is_selected(path, directory)):
-            continue  # A virtual environment is of no use elsewhere, and other absolute paths mean the workers' files.
+        if entry.kind == "link" or path in ("", "."):
+            continue  # The link is to a virtual environment, which is of no use elsewhere.
         if not is_inner_path(path):
             advice = "use a path inside it without `..`, which may be a symbolic link"
             raise InvalidWorkflowError([f"a task reads {path}, but the workers cannot read {directory}; {advice}"])

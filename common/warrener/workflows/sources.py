@@ -7,8 +7,8 @@ what is known at submission.
 from __future__ import annotations
 
 import json
-import os
 import re
+import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from graphlib import TopologicalSorter
@@ -21,7 +21,7 @@ from pydantic import ValidationError
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, is_url, normalize_path
+from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
 from warrener.core.yaml_shorthands import ensure_list
@@ -51,7 +51,7 @@ _MAX_SUB_WORKFLOW_CALLS = 100
 
 
 def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> list[Entry]:
-    """Return the local files and directories that a run would read, as far as they are known before the run.
+    """Return the local files and directories that a run may read, as far as they are known before the run.
 
     These are the declared inputs that no task produces, the files that commands name, the matches of globs in
     `for_each`, and the files that stage tasks copy from `file:` URLs, also in sub-workflows. If a part of a path
@@ -62,28 +62,30 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
         params: The parameters of the run, or None if they are not known.
 
     Returns:
-        Entries without digests, whose paths are absolute or relative as in the workflow.
+        Entries without digests, whose paths are as in the workflow. Absolute paths outside its directory are left out.
+
+    Raises:
+        OSError: If a file cannot be examined.
     """
     found, reader = dict[str, Entry](), SourceReader(_OWN_FILES, None)
-    for run in _iter_runs(definition, params):
+    for run in _iter_runs(definition, params, is_exhaustive=True):
         directory = Path(definition.directory or "/")
         patterns = {*run.iter_copied_and_listed_paths()}
         for job in (task for task in run.templates if task.kind is TaskKind.JOB):
             is_open = False
             for item in run.list_items(job.n):
-                with suppress(ValidationError, TaskFailedError, OSError):
+                try:
                     rendered = run.render(job, item)
                     is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
                     spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
                     inputs = InputResolver(spec, FileView(), reader).resolve(missing_ok=True)
-                    patterns.update(inputs.absolute.declared)
-                    patterns.update(filter(os.path.isfile, inputs.absolute.named) if CACHED_ENV_VAR in spec.env else ())
                     found.update((entry.path, entry) for entry in inputs.entries)
+                except (ValidationError, TaskFailedError):
+                    patterns.update(word.text for word in iter_mentioned_paths(job.spec) if not word.is_fragment)
             patterns.update(run.iter_open_paths(job) if is_open else ())
-        for pattern in (pattern for pattern in patterns if definition.directory or pattern.startswith("/")):
+        for pattern in (one for one in patterns if not one.startswith("/") or one.startswith(f"{directory}/")):
             for name in match_source_paths(directory, pattern):
-                with suppress(TaskFailedError, OSError):
-                    found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name))
+                found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name))
     return [*found.values()]
 
 
@@ -223,17 +225,20 @@ def _describe_directory_use(task: TaskPlan) -> str:
     return ""
 
 
-def _iter_runs(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> Iterator[_KnownRun]:
-    """Yield a run, and the runs of sub-workflows that it is known to start."""
+def _iter_runs(
+    definition: WorkflowDefinition, params: Mapping[str, Json] | None, *, is_exhaustive: bool = False
+) -> Iterator[_KnownRun]:
+    """Yield a run, and the runs of sub-workflows that it is known to start, or with `is_exhaustive`, may start."""
+    limit = sys.maxsize if is_exhaustive else _MAX_SUB_WORKFLOW_CALLS
     pending, seen = [_KnownRun(definition, params, (), is_preceded=False)], set[str]()
     while pending:
         yield (run := pending.pop())
-        for task in (task for task in run.templates if task.kind is TaskKind.WORKFLOW and task.n not in run.optional):
-            for item in run.list_items(task.n)[:_MAX_SUB_WORKFLOW_CALLS]:
+        for task in (task for task in run.templates if task.kind is TaskKind.WORKFLOW):
+            for item in run.list_items(task.n)[:limit] if is_exhaustive or task.n not in run.optional else ():
                 name, values = task.spec["name"], run.render(task, item)["params"]
                 known = None if TEMPLATE_OPEN in dump_json(values) else values
                 is_preceded = task.n in run.preceded
-                if (key := dump_json([name, known, is_preceded])) not in seen and len(seen) < _MAX_SUB_WORKFLOW_CALLS:
+                if (key := dump_json([name, known, is_preceded])) not in seen and len(seen) < limit:
                     seen.add(key)
                     child = definition.children[name]
                     pending.append(_KnownRun(child, known, ("workflows", name), is_preceded=is_preceded))

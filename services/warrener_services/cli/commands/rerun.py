@@ -175,6 +175,8 @@ def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
     current = client.get_status(run, max_tasks=0)
     if client.is_embedded or (own := find_own_definition(client, current)) is None or own["code"].get("source"):
         return
+    if current.logical_time and client.get_workflow(current.workflow, project=current.project).deployment:
+        return  # A deployment is meant to keep its files.
     from warrener.client.uploads import find_changed_source, list_needed_sources, update_fields
     from warrener.workflows.planning.definition import WorkflowDefinition
 

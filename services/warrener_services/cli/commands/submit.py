@@ -46,7 +46,7 @@ _EPILOG = """
   warrener submit plots.yaml --params july.yaml --key july  # safe to repeat
   warrener submit plots.yaml --tag nightly --note "with the new masks"
   warrener submit plots.yaml --param-file days.csv          # one run per row
-  warrener submit plots.yaml --dir . --env prod             # with your code
+  warrener submit plots.yaml --dir . --env prod             # with all files
   cat plots.yaml | warrener submit -
 
 With --watch, the exit code is 0 if the run succeeds and 1 otherwise. Ctrl-C stops watching but does not cancel the run.
