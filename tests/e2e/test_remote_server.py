@@ -6,6 +6,7 @@ import hashlib
 import os
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,7 @@ tasks:
     stage: [{from: "file:texts/", to: staged/}]
 """
 FUNCTIONS = """
+from functools import partial
 from pathlib import Path
 from warrener import task, workflow
 
@@ -74,8 +76,8 @@ def project(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def warrener(installation: Installation, project: Path) -> Warrener:
-    def run(command_line: str, exit_code: int = 0) -> str:
-        (command := installation.start(command_line.split(), project)).wait()
+    def run(command_line: str, exit_code: int = 0, **env: str) -> str:
+        (command := installation.start(command_line.split(), project, **env)).wait()
         assert command.exit_code == exit_code, command.output
         return command.output
 
@@ -107,8 +109,7 @@ def test_python_workflow_gets_the_file_of_its_argument(warrener: Warrener, proje
 
 @pytest.mark.slow
 def test_deployment_keeps_its_files(installation: Installation, warrener: Warrener, project: Path) -> None:
-    promote = ["admin", "projects", "set-member", "lab", "ada", "maintainer"]
-    installation.start(promote, project, WARRENER_TOKEN=installation._server_env["WARRENER_TOKEN"]).wait()
+    warrener = partial(warrener, WARRENER_TOKEN=installation._server_env["WARRENER_TOKEN"])  # Ada may not deploy.
     warrener("deploy words.yaml")
     assert "is unchanged" in warrener("deploy words.yaml")
     (project / "texts/a.txt").unlink()
