@@ -185,9 +185,10 @@ def test_rerun_keeps_upload_and_values_unless_replaced(terminal: Terminal, clien
     run = client.get_run(terminal.submit(f"{tmp_path}/flow.yaml", "--dir", str(tmp_path), "--env", "prod"))
     assert run.wait(60).state == "succeeded"
     script.write_text(script.read_text().replace("old-", "new-"))
-    for code in (None, tmp_path):
+    for code, new_runs in ((None, 0), (tmp_path, 1)):
         linked = client.rerun(run.id, workflow=client.prepare(tmp_path / "flow.yaml", code=code))
         assert client.get_run(linked.id).wait(60).state == "succeeded"
+        assert log.read_text().count("new-there") == new_runs
     both = [f"{age}-{token}" for age in ("new", "old") for token in ("inner", "item", "own", "there")]
     lines = log.read_text().split()
-    assert (sorted({*lines}), lines.count("old-there"), lines.count("new-there")) == (both, 2, 1)
+    assert (sorted({*lines}), lines.count("old-there"), lines.count("new-there")) == (both, 1, 1)

@@ -113,7 +113,7 @@ def test_deployment_keeps_its_files(installation: Installation, warrener: Warren
     warrener("deploy words.yaml")
     assert "is unchanged" in warrener("deploy words.yaml")
     (project / "texts/a.txt").unlink()
-    warrener("trigger words")
+    warrener("workflows trigger words")
     warrener("status last --watch")
     assert (project / "results/total.txt").read_text() == "3\n"
 

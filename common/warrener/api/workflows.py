@@ -89,6 +89,7 @@ class WorkflowDetailView(ResponseModel):
     definition: Json = Field(
         default=None, description="The definition without the paths of webhooks, unless it is very large."
     )
+    code: dict[str, Json] = Field(default={}, description="The definition's field `code`, which names its upload.")
     params: ResponseList[ParamView] = Field(default=[])
     run_definitions: ResponseList[RunDefinitionView] = Field(
         default=[], description="The definitions of its latest 100 runs, most recently used first."

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir
 from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView
+    from warrener.api.workflows import WorkflowDetailView
     from warrener.client.sync_client import Client
 
 
@@ -136,14 +136,13 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
     return PublishedFiles(str(destination), paths, 0, shown, len(leftovers), result.list_warnings())
 
 
-def find_own_definition(client: Client, run: RunDetailView) -> dict[str, Json] | None:
-    """Return the definition of a run if this user has uploaded its files from the current directory, or one below it.
+def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | None:
+    """Return the workflow of a run if this user has uploaded its files from the current directory, or one below it.
 
     Nobody else may choose a directory that this client reads or writes.
     """
     if run.parent or (client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by)):
         return None
-    definition = client.get_workflow(run.workflow, project=run.project, source_run=run.id).definition
-    uploaded = (definition.get("code") or {}).get("directory") if isinstance(definition, dict) else None
-    is_here = uploaded and Path(uploaded).is_relative_to(Path.cwd()) and Path(uploaded).is_dir()
-    return definition if is_here else None
+    view = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
+    uploaded = view.code.get("directory")
+    return view if uploaded and Path(uploaded).is_relative_to(Path.cwd()) and Path(uploaded).is_dir() else None

@@ -306,12 +306,10 @@ class RunStarter:
     def _find_changed_uploads(self, run: RunDetailView) -> str:
         """Name the source files that differ from those that were uploaded for a run, which its workers cannot tell."""
         client, workflow = self._client, self._workflow
-        stored = (
-            {}
-            if client.is_embedded
-            else client.get_workflow(run.workflow, project=run.project, source_run=run.id).definition
+        code = (
+            {} if client.is_embedded else client.get_workflow(run.workflow, project=run.project, source_run=run.id).code
         )
-        if not (code := stored.get("code") or {}).get("directory"):
+        if not code.get("directory"):
             return ""
         from warrener.client.uploads import replace_directory
         from warrener.events.cache_keys import describe_file_change

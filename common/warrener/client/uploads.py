@@ -187,12 +187,17 @@ def list_needed_sources(definition: WorkflowDefinition, param_sets: Iterable[Map
 
 
 def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: Path) -> str | None:
-    """Return the path of a file that a new upload would have, or lack, unlike an earlier one."""
-    for entry in _add_digests(needed):
-        if entry.path not in uploaded.entries or uploaded.entries[entry.path].identity != entry.identity:
+    """Return the path of a file that is needed but not in an upload, or that has changed in the directory since."""
+    for entry in needed:
+        if entry.path not in uploaded.entries:
             return entry.path
-    paths = (path for path in uploaded.entries if not is_selected(path, FUNCTIONS_DIR))
-    return next((path for path in paths if not (directory / path).exists()), None)
+    for entry in (entry for entry in uploaded if entry.digest and not is_selected(entry.path, FUNCTIONS_DIR)):
+        if not (path := directory / entry.path).is_file():
+            return entry.path
+        [current] = _add_digests([Entry(entry.path, "file", path.stat().st_mode & 0o777, source=str(path.resolve()))])
+        if current.identity != entry.identity:
+            return entry.path
+    return None
 
 
 def update_fields(definition: Mapping[str, Json], shared: Mapping[str, Json]) -> dict[str, Json]:

@@ -6,22 +6,17 @@ in the database, so the check needs no broker. If nothing is known, the run is a
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from datetime import datetime
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, NamedTuple
 
-from warrener.core.errors import TaskFailedError
-from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_location
-from warrener.fs.project_roots import current_project
 from warrener.workflows.sources import list_directory_uses
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
     from warrener.workflows.planning.definition import WorkflowDefinition
-    from warrener_services.gateway.context import GatewayContext
 
 
 class DirectoryNeed(NamedTuple):
@@ -43,24 +38,6 @@ def list_directory_needs(definition: WorkflowDefinition) -> list[DirectoryNeed]:
         DirectoryNeed(directory, task_queue, site, f"{format_location(use.path)}: {use.subject}")
         for (task_queue, site), use in first_uses.items()
     ]
-
-
-async def is_directory_shared(gateway: GatewayContext, project: str, directory: str, inode: int | None) -> bool:
-    """Return whether some job worker and some staging worker of a project may use a directory, as far as is known."""
-    if gateway.local_access is not None:
-        current_project.set(project)
-        try:
-            await asyncio.to_thread(gateway.local_access.resolve_workflow_directory, directory, inode)
-        except TaskFailedError:
-            return False
-        return True
-    workers = await gateway.read(lambda tx: tx.workers.list_serving(project, gateway.clock.now()))
-    for kind in (TaskKind.JOB, TaskKind.STAGE):
-        known = [worker.attributes.file_roots for worker in workers if worker.kind == kind and worker.attributes]
-        roots = [root for advertised in known for root in advertised or ()]
-        if known and None not in known and not any(map(PurePosixPath(directory).is_relative_to, roots)):
-            return False
-    return True
 
 
 def find_unreachable_directory(

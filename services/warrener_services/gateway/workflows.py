@@ -60,6 +60,7 @@ class _DefinitionSummary(NamedTuple):
     description: str
     params: Mapping[str, ParamSpec]
     redacted: Json
+    code: dict[str, Json]
 
 
 _summaries: LRUCache[str, _DefinitionSummary] = LRUCache(32)
@@ -143,6 +144,7 @@ async def describe_workflow(
         source_run=source.run and source.run.id,
         can_start=summary is not None,
         definition=summary and summary.redacted,
+        code=summary.code if summary else {},
         params=await asyncio.to_thread(_build_param_views, summary.params, source, now) if summary else [],
         run_definitions=_list_run_definitions(source.recent),
     )
@@ -216,7 +218,7 @@ def _summarize_definition(text: str) -> _DefinitionSummary:
     declared = parse_params(fields.get("params") or {}, [])
     params = apply_env_values(declared, fields.get("values") or {}, fields.get("values_for"), [])
     redacted = hide_webhook_paths(fields) if len(text) <= _MAX_RETURNED_DEFINITION_CHARS else None
-    return _DefinitionSummary(fields.get("description") or "", params, redacted)
+    return _DefinitionSummary(fields.get("description") or "", params, redacted, fields.get("code") or {})
 
 
 async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow, now: datetime) -> ScheduleDetailView:

@@ -170,20 +170,22 @@ def _trace_for_runs(file: str, runs: Sequence[str], pairs: Sequence[str]) -> dic
 
 def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
     """Raise `ConflictError` if a run would use uploaded files that differ from those in the workflow's directory."""
-    from warrener.client.published_files import find_own_definition
+    from warrener.client.published_files import find_own_upload
 
     current = client.get_status(run, max_tasks=0)
-    if client.is_embedded or (own := find_own_definition(client, current)) is None or own["code"].get("source"):
+    if client.is_embedded or (own := find_own_upload(client, current)) is None or own.code.get("source"):
         return
-    if current.logical_time and client.get_workflow(current.workflow, project=current.project).deployment:
+    if current.logical_time and own.deployment:
         return  # A deployment is meant to keep its files.
     from warrener.client.uploads import find_changed_source, list_needed_sources, update_fields
     from warrener.workflows.planning.definition import WorkflowDefinition
 
-    directory = own["code"]["directory"]
-    definition = WorkflowDefinition.parse(update_fields(own, {"directory": directory}))
-    needed = list_needed_sources(definition, [{**current.params, **params}])
-    uploaded = client.get_upload(own["code"]["digest"], project=current.project)
+    directory = own.code["directory"]
+    needed = []
+    if own.definition is not None:  # Of a very large workflow, only the files that were uploaded are compared.
+        definition = WorkflowDefinition.parse(update_fields(own.definition, {"directory": directory}))
+        needed = list_needed_sources(definition, [{**current.params, **params}])
+    uploaded = client.get_upload(own.code["digest"], project=current.project)
     if (path := find_changed_source(needed, uploaded, Path(directory))) is not None:
         raise ConflictError(
             f"{path} differs from what was uploaded for run {current.id}; to use the current files, repeat "

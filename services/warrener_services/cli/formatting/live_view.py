@@ -22,7 +22,7 @@ from rich.text import Text
 from warrener.api.run_files import RunDirectoryView
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
-from warrener.client.published_files import PublishedFiles, download_results, find_own_definition
+from warrener.client.published_files import PublishedFiles, download_results, find_own_upload
 from warrener.client.run_progress import (
     ProgressCallback,
     ProgressPrinter,
@@ -92,8 +92,8 @@ def watch_run(
             follower.follow(run, output_since=output_since)
 
             def download(detail: RunDetailView) -> PublishedFiles:
-                own = find_own_definition(client, detail)
-                uploaded = directory or (Path(own["code"]["directory"]) if own else None)
+                own = find_own_upload(client, detail)
+                uploaded = directory or (Path(own.code["directory"]) if own else None)
                 return download_results(client, uploaded, follower.notify, detail)
 
             summary = follower.retry(lambda: summarize_run(client, run, download))

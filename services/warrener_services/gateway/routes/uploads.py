@@ -7,6 +7,7 @@ import hashlib
 import json
 from collections.abc import Iterable, Mapping
 from functools import partial
+from pathlib import PurePosixPath
 from typing import Annotated, Any
 
 from fastapi import APIRouter, Path, Query
@@ -26,21 +27,22 @@ from warrener.api.uploads import (
     MissingContentsResponse,
     UploadChunksRequest,
 )
-from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
+from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
 from warrener.core.sizes import format_size
+from warrener.core.task_kinds import TaskKind
 from warrener.core.users import TokenScanner
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import UploadRow
 from warrener.files.manifest import Entry, InvalidManifestError, Manifest
+from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.directory import DirectoryPath
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.directory_checks import is_directory_shared
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_output_page
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
@@ -60,7 +62,7 @@ async def get_directory_access(
     inode: Annotated[int | None, Query(ge=0, description="Its inode number on the client's host.")] = None,
 ) -> DirectoryAccessView:
     """Return whether the project's workers can read a directory in place."""
-    return DirectoryAccessView(is_shared=await is_directory_shared(gateway, project, path, inode))
+    return DirectoryAccessView(is_shared=await _is_directory_shared(gateway, project, path, inode))
 
 
 @router.post("/missing", summary="Find the contents that must be uploaded")
@@ -224,6 +226,24 @@ async def _find_signed_manifest(
         return None
     rows = await gateway.read(lambda tx: tx.uploads.list_manifests(digest))
     return next((row for row in rows if is_same_token(row.sign(until_s, run), signature)), None)
+
+
+async def _is_directory_shared(gateway: GatewayContext, project: str, directory: str, inode: int | None) -> bool:
+    """Return whether some job worker and some staging worker of a project may use a directory, as far as is known."""
+    if gateway.local_access is not None:
+        current_project.set(project)
+        try:
+            await asyncio.to_thread(gateway.local_access.resolve_workflow_directory, directory, inode)
+        except TaskFailedError:
+            return False
+        return True
+    workers = await gateway.read(lambda tx: tx.workers.list_serving(project, gateway.clock.now()))
+    for kind in (TaskKind.JOB, TaskKind.STAGE):
+        known = [worker.attributes.file_roots for worker in workers if worker.kind == kind and worker.attributes]
+        roots = [root for advertised in known for root in advertised or ()]
+        if known and None not in known and not any(map(PurePosixPath(directory).is_relative_to, roots)):
+            return False
+    return True
 
 
 def _list_missing(digests: Iterable[str], rows: Mapping[str, UploadRow]) -> dict[str, int]:
