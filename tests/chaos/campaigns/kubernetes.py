@@ -55,7 +55,7 @@ class _KubernetesCampaign(TrialRecorder):
     def read_notes(self) -> dict[str, list[tuple[int, str]]]:
         """Return the attempt and the event of each line that the jobs have written, in order, by task."""
         notes = defaultdict(list)
-        for file in self.fleet.directory.glob("site/project/notes"):
+        for file in self.fleet.directory.glob("volume/project/notes"):
             for task, attempt, event in map(str.split, file.read_text().splitlines()):
                 notes[task].append((int(attempt), event))
         return notes
@@ -117,13 +117,13 @@ class _KubernetesCampaign(TrialRecorder):
 
 
 def _run(directory: Path, history: HistoryLog, options: CampaignOptions) -> None:
-    faults, site = options.trials or (len(_FAULTS) if options.short else 20), directory / "site"
-    (project := site / "project").mkdir(parents=True)
+    faults, volume = options.trials or (len(_FAULTS) if options.short else 20), directory / "volume"
+    (project := volume / "project").mkdir(parents=True)
     with open_cluster() as cluster, cluster.create_namespace() as namespace, ExitStack() as stack:
         settings = {
-            "WARRENER_TARGET": "kubernetes", "WARRENER_SLOTS": "8", "WARRENER_SITE_ROOT": str(site),
+            "WARRENER_TARGET": "kubernetes", "WARRENER_SLOTS": "8", "WARRENER_SITE_ROOT": str(volume / "site"),
             "WARRENER_STAGE_ROOTS": str(project),
-            "WARRENER_TARGET_CONFIG": build_config(namespace.kubeconfig, import_warrener_image(cluster), site),
+            "WARRENER_TARGET_CONFIG": build_config(namespace.kubeconfig, import_warrener_image(cluster), volume),
         }  # fmt: skip
         fleet = stack.enter_context(LocalInstallation(directory, settings=settings))
         fleet.start("scheduler", "gateway", _WORKER)
