@@ -17,7 +17,6 @@ from warrener.workflows.loader import load_workflow
 from warrener.workflows.spec.confinement import check_dispatch
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
 from warrener_services.job_submission.confinement import check_image, list_root_mounts
-from warrener_services.job_submission.executor import JobExecutor
 
 JOB = {"argv": ["true"], "environment": {"manager": "container"}}
 IMAGE = f"sha256:{'0' * 64}"
@@ -65,7 +64,8 @@ def test_workflow_cannot_set_the_shell_lines_that_run_on_the_host(task):
 
 async def test_forged_output_of_an_env_task_starts_nothing(tmp_path):
     worker = JobExecutorHarness(tmp_path)
-    site, executor = worker.site, JobExecutor(worker.target, worker.secrets, site=worker.site, worker=worker.name)
+    site, executor = worker.site, worker.restart().executor
+    executor._files.access = LocalAccess()  # Unlike that of the harness, it trusts no workflow.
     podman = create_image_environment(site, "default", "podman", image=IMAGE)
     sif = create_image_environment(site, "default", "apptainer", file="image.sif")
     for genuine in (podman, sif):
