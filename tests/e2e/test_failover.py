@@ -24,7 +24,7 @@ pytestmark = [
     pytest.mark.timeout(400),
 ]
 
-SCRIPT = 'echo "$WARRENER_ATTEMPT" >> ran; while [ ! -e go ]; do sleep 0.2; done; echo 7 > "$WARRENER_OUTPUT"'
+SCRIPT = 'cd "$0"; echo "$WARRENER_ATTEMPT" >> ran; while [ ! -e go ]; do sleep 0.2; done; echo 7 > "$WARRENER_OUTPUT"'
 
 
 @pytest.fixture
@@ -49,8 +49,8 @@ async def test_job_runs_once_although_workers_are_killed_frozen_and_disconnected
         assert "another worker named hpc has taken over this worker's jobs" in failover_group.read_log(n)
 
     async with failover_group.make_client() as client:
-        run = await submit_task(client, {"argv": ["sh", "-c", SCRIPT]})
-        (ran,) = await wait_until(lambda: list(failover_group.remote_dir.glob("work/*/files/ran")), timeout_s=60)
+        run = await submit_task(client, {"argv": ["sh", "-c", SCRIPT, str(failover_group.remote_dir)]})
+        await wait_until((ran := failover_group.remote_dir / "ran").exists, timeout_s=60)
 
         killed = await failover_group.wait_for_active_worker()
         frozen = await taken_over(killed, lambda n: failover_group.kill(n, wipe_disk=True))

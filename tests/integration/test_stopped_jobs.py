@@ -55,8 +55,8 @@ def cancel(assignment: AssignedAttempt, execution: asyncio.Task[Any]) -> None:
 
 @pytest.mark.parametrize("reason", ["cancelled", "revoked"])
 async def test_stop_keeps_result_of_job_that_finished_before_worker_restart(worker, reason):
-    directory = await worker.start_and_abandon(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
-    (worker.run_dir / "go").touch()
+    directory = await worker.start_and_abandon(f"while [ ! -e {worker.directory}/go ]; do sleep 0.02; done; {SEVEN}")
+    (worker.directory / "go").touch()
     await wait_until((directory / "exit.json").exists)
     next_instance = worker.restart()
     (left,) = await next_instance.executor.recover()
