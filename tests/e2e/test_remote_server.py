@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
+import signal
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -100,6 +102,26 @@ def test_pipeline_uploads_what_it_needs_and_publishes_locally(warrener: Warrener
     assert "moved your version of total.txt" in output
     assert (results / "total.txt").read_text() == "4\n"
     assert [path.read_text() for path in project.glob(".warrener/backups/*/total.txt")] == ["my notes"]
+
+
+@pytest.mark.slow
+def test_interrupted_run_is_not_resumed_with_an_outdated_upload(
+    installation: Installation, warrener: Warrener, project: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    control = tmp_path_factory.mktemp("control")
+    wait = f"mkdir -p {control}/begun; until [ -d {control}/gate ]; do sleep 0.05; done"
+    tasks = {"copy": {"outputs": "out", "shell": f"cp genome.bin out; {wait}"}}
+    (project / "w.yaml").write_text(json.dumps({"workflow": "gated", "publish": ["out"], "tasks": tasks}))
+    for headline in ("Started run", "Resuming run"):
+        (command := installation.start(["run", "w.yaml"], project)).wait(until=(control / "begun").is_dir)
+        command.send_signal(signal.SIGINT)
+        command.wait()
+        assert headline in command.output
+        (control / "begun").rmdir()
+    (project / "genome.bin").write_text("new")
+    (control / "gate").mkdir()
+    assert "is not resumed, because genome.bin changed" in warrener("run w.yaml")
+    assert (project / "results/out").read_text() == "new"
 
 
 def test_python_workflow_gets_the_file_of_its_argument(warrener: Warrener, project: Path) -> None:

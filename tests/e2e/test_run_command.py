@@ -169,6 +169,18 @@ def test_changed_source_of_running_task_is_noticed(client: Client, project: Proj
     assert (project.directory / "results/out").read_text() == "two"
 
 
+@pytest.mark.slow
+def test_resuming_a_paused_run_repeats_task_whose_source_changed(client: Client, project: Project, start: Any) -> None:
+    run = start().run.id
+    client.pause(run)
+    (project.directory / "source.txt").write_text("two")
+    assert "source.txt changed" in subprocess.check_output(
+        [WARRENER, "resume", run], stderr=subprocess.STDOUT, text=True
+    )
+    project.open_gate()
+    assert (client.get_run(run).wait().state, project.first_task_runs) == ("succeeded", 2)
+
+
 def test_changed_source_leaves_run_of_live_command_alone(client: Client, project: Project, start: Any) -> None:
     first = start()
     (project.directory / "source.txt").write_text("two")

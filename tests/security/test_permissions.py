@@ -101,7 +101,7 @@ MATRIX = [
         ("POST ~/runs/completions", {"runs": ["$failed_run"]}), ("POST ~/runs/results", {"runs": ["$failed_run"]})),
     *expect("submitter object", "401 401 404 404 404 403 403 403 202 202 202",
         "POST ~/runs/$new_run/cancel", "POST ~/runs/$new_cancelled_run/rerun",
-        "POST ~/runs/$new_run/check-inputs", "POST ~/runs/$new_run/pause",
+        ("POST ~/runs/$new_run/check-inputs", {}), "POST ~/runs/$new_run/pause",
         "POST ~/runs/$new_paused_run/resume", "POST ~/runs/$new_driven_run/drive",
         ("POST ~/runs/$new_run/skip", {"task": "gate"}), ("POST ~/runs/$new_run/approve", {"task": "gate"}),
         ("POST ~/runs/$new_run/throttle", {"max_parallel": 1}), ("POST ~/runs/$new_run/change", {"priority": 2})),

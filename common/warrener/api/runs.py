@@ -378,6 +378,14 @@ class BulkCommandResult(ResponseModel):
     )
 
 
+class CheckInputsRequest(RunCommandRequest):
+    """A request to compare the inputs of a run's tasks with the current files."""
+
+    env_id: str | None = Field(
+        default=None, pattern=r"^[0-9a-f]{32}$", description="Set by local clients, as in a submission."
+    )
+
+
 class ChangedInputs(ResponseModel):
     """The tasks whose results a rerun would not keep, because their inputs have changed."""
 

@@ -87,7 +87,9 @@ class GatewayConnection(ABC):
         """Pass this process's environment to a local server if the request starts or predicts runs. Return the body."""
         if self._session is None or self._has_fleet_gateway or self._is_closed:
             return content
-        if request.method == "POST" and request.path in ("/runs", "/dry-runs"):
+        if request.method == "POST" and (
+            request.path in ("/runs", "/dry-runs") or request.path.endswith("/check-inputs")
+        ):
             if env_id := await self.run_blocking(self._session.share_env):
                 return b'{"env_id":"%s",%s' % (env_id.encode(), content[1:])
         elif runs := request.affected_runs:

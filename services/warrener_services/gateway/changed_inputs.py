@@ -55,13 +55,16 @@ class InputChanges(NamedTuple):
         return {CHANGED_FIELD: self.tasks, "changes": self.summary} if self.tasks else {}
 
 
-async def find_changed_inputs(gateway: GatewayContext, run: RunRow) -> InputChanges:
+async def find_changed_inputs(gateway: GatewayContext, run: RunRow, env_id: str | None = None) -> InputChanges:
     """Return the succeeded or running tasks of a run and its child runs that have read something that has changed.
+
+    `env_id` identifies the variables of a local command. They apply if the run has finished, or has lost its own.
 
     Raises:
         ConflictError: If that cannot be determined.
     """
-    env_id, checks = await gateway.read(lambda tx: (_get_root(tx, run).env_id, [*_iter_checks(tx, run)]))
+    root, checks = await gateway.read(lambda tx: (_get_root(tx, run), [*_iter_checks(tx, run)]))
+    env_id = env_id if env_id and root.env_id and (root.waits_for_env or root.is_finished) else root.env_id
     queues = sorted({check.task_queue for check in checks if check.task_queue})
     fallback = local if (local := get_job_queue(None)) in queues or gateway.local_server or not queues else queues[0]
     groups: dict[tuple[str, object], list[_Check]] = defaultdict(list)

@@ -103,6 +103,20 @@ def test_resumed_run_rebuilds_the_same_packages_and_keeps_its_results(harness: E
     assert harness.get_run(run).state == "succeeded"
 
 
+def test_linked_run_keeps_the_packages_and_the_results_of_jobs_and_calls(harness: EventsHarness) -> None:
+    tasks = {"first": call(), "done": JOB | {"needs": ["first"]}, "bad": JOB}
+    run = harness.start_run(tasks)
+    finish(harness, "env", output=BUILT)
+    finish(harness, "call", output=7)
+    finish(harness, "job", "bad", cause="exit", exit_code=1)
+    finish(harness, "job")
+    linked = harness.client.rerun(run, workflow={"workflow": harness.get_run(run).workflow, "tasks": tasks}).id
+    (build,) = finish(harness, "env", output=BUILT | {"path": "/second"})
+    assert build.body["pinned"] == BUILT["packages"]
+    assert [job.task_name for job in finish(harness, "job")] == ["bad"]
+    assert (harness.get_run(linked).state, harness.client.get_output(linked, "first")) == ("succeeded", 7)
+
+
 def test_second_build_in_an_active_run_does_not_release_other_jobs_early(harness: EventsHarness) -> None:
     run = harness.start_run({"a": JOB, "slow": call(), "later": JOB | {"needs": ["slow"]}})
     finish(harness, "env", cause="env")

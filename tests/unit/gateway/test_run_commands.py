@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, make_job_worker, submit_run
 from warrener.api.runs import (
     ApprovalRequest,
     ChangeRunRequest,
@@ -19,6 +21,7 @@ from warrener.api.runs import (
 )
 from warrener.core.errors import ConflictError, StoreUnavailableError
 from warrener.core.ids import RunId
+from warrener.messages.files import TaskFiles
 from warrener_services.gateway import run_commands
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
@@ -39,6 +42,19 @@ async def run_requests(harness: SchedulerHarness, *requests: Awaitable[Any]) -> 
 
 def status(harness: SchedulerHarness, run: RunId) -> RunDetailView:
     return harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run)))
+
+
+async def test_rerun_is_rejected_if_no_worker_can_check_the_inputs(
+    harness: SchedulerHarness, gateway: GatewayContext
+) -> None:
+    harness.add_workers(worker := make_job_worker("jobs"))
+    run, grant = harness.start_job(worker)
+    harness.deliver(worker.report(grant, files=TaskFiles(input_digest="0" * 32)))
+    gateway.clock = SimpleNamespace(now=lambda: harness.now + timedelta(hours=1))  # The worker has fallen silent.
+    with pytest.raises(ConflictError, match="cannot check whether the inputs of a in run"):
+        await rerun(run, RerunRequest(tasks=["a"]), gateway)
+    await run_requests(harness, rerun(run, RerunRequest(tasks=["a"], skip_downstream=True), gateway))
+    assert status(harness, run).state == "running"
 
 
 async def test_scheduler_rejection_is_returned_as_conflict_error(

@@ -335,7 +335,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         Raises:
             ConflictError: If no worker can examine the inputs.
         """
-        return (await self._post(ChangedInputs, build_path("runs", run, "check-inputs"), {})).summary
+        path = build_path("runs", run, "check-inputs")
+        request = HttpRequest("POST", path, body={"name": self._owner}, timeout_s=LARGE_TIMEOUT_S)
+        return (await self._send(ChangedInputs, request)).summary
 
     async def change(
         self,
@@ -614,7 +616,11 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
     async def _send_command(self, action: str, run: str, reason: str, **fields: Json) -> RunCommandResponse:
         """Send a command such as rerun or skip for a run. It is not retried, because it could then apply twice."""
         body = {"name": self._owner, "reason": reason, **fields}
-        return await self._post(RunCommandResponse, build_path("runs", run, action), body, idempotent=False)
+        request = HttpRequest("POST", build_path("runs", run, action), body=body, idempotent=False)
+        # Before a rerun, workers may have to read all inputs of the run.
+        return await self._send(
+            RunCommandResponse, replace(request, timeout_s=LARGE_TIMEOUT_S) if action == "rerun" else request
+        )
 
 
 class AsyncRun:

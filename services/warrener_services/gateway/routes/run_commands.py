@@ -10,6 +10,7 @@ from warrener.api.runs import (
     ApprovalRequest,
     ChangedInputs,
     ChangeRunRequest,
+    CheckInputsRequest,
     DriveRunRequest,
     RerunRequest,
     RunCommandResponse,
@@ -82,10 +83,10 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
 
 
 @router.post("/check-inputs", summary="Check whether the inputs of a run's tasks have changed")
-async def check_inputs(run: RunIdParam, gateway: GatewayDep) -> ChangedInputs:
+async def check_inputs(run: RunIdParam, request: CheckInputsRequest, gateway: GatewayDep) -> ChangedInputs:
     """Compare what the succeeded and running tasks have read with the current files, as a rerun does. Nothing runs."""
     found = await gateway.read(lambda tx: find_run(tx, run))
-    return ChangedInputs(summary=(await find_changed_inputs(gateway, found)).summary)
+    return ChangedInputs(summary=(await find_changed_inputs(gateway, found, request.env_id)).summary)
 
 
 async def _start_linked_run(gateway: GatewayContext, prefix: str, request: RerunRequest) -> RunCommandResponse:
