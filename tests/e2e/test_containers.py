@@ -17,6 +17,7 @@ from pathlib import Path
 import httpx
 import pytest
 import yaml
+from warrener_services.job_submission.input_links import MIN_LINKED_BYTES
 
 from tests.support.account import get_ordinary_account
 from tests.support.gateway import wait_for_gateway
@@ -42,7 +43,6 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.db.store import open_store
 from warrener.targets.base import JobHandle
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.input_links import MIN_LINKED_BYTES
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(400)]
 

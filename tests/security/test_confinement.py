@@ -8,11 +8,11 @@ import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness, create_image_environment
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.files.local_access import LocalAccess
 from warrener.fs.safe_io import open_resolved_file
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD
 from warrener.targets.base import ContainerMount
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.spec.confinement import check_dispatch
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput

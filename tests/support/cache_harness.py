@@ -15,6 +15,7 @@ from warrener.api.tasks import TaskView
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.files.base import MissingContentError
+from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
 from warrener.files.run_files import SiteFiles
 from warrener.files.workspace import Workspace
@@ -22,7 +23,6 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import AttemptOutcome
-from warrener.transfers.local_access import LocalAccess
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec

@@ -15,12 +15,12 @@ from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.task_kinds import TaskKind
 from warrener.environments.images import get_engine_marker
 from warrener.environments.lifecycle import get_project_marker
+from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
-from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.job_files import JobFiles

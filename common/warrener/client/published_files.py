@@ -103,8 +103,8 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
     from warrener.core.shell_and_paths import normalize_path
     from warrener.files.delivery import ContentNeededError, open_delivery
     from warrener.files.directory_store import DigestMismatchError, DirectoryStore
+    from warrener.files.local_access import LocalAccess
     from warrener.files.manifest import is_inner_path
-    from warrener.transfers.local_access import LocalAccess
     from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches
 
     client.download_file(run, RESULT_LIST, download := scratch / "download")

@@ -312,7 +312,7 @@ class RunStarter:
         if not code.get("directory"):
             return ""
         from warrener.client.uploads import replace_directory
-        from warrener.events.cache_keys import describe_file_change
+        from warrener.files.manifest import describe_file_change
 
         _, upload = replace_directory(workflow.definition, [workflow.params], workflow.package)
         manifests = (client.get_upload(code["digest"], project=run.project), upload.manifest if upload else ())

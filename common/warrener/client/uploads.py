@@ -216,7 +216,7 @@ def _explain(directory: str) -> str:
 
 
 def _add_digests(entries: Iterable[Entry]) -> list[Entry]:
-    from warrener.transfers.local_access import LocalAccess
+    from warrener.files.local_access import LocalAccess
     from warrener.workflows.job_inputs import SourceReader
 
     reader = SourceReader(LocalAccess(trusts_workflows=True), get_digest_cache())

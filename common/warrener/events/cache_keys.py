@@ -228,12 +228,6 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
     return ", ".join(named) + (f", and {more:,} more" if more else "")
 
 
-def describe_file_change(before: Mapping[str, str], after: Mapping[str, str]) -> str:
-    """Name the first few paths whose digests differ, or return an empty string if there are none."""
-    old, new = ({_FILE_PREFIX + path: digest for path, digest in files.items()} for files in (before, after))
-    return "" if old == new else describe_key_change(old, new)
-
-
 def _describe_part(name: str, before: Mapping[str, str], after: Mapping[str, str]) -> str:
     if name.startswith(_FILE_PREFIX):
         change = "was added" if name not in before else "changed" if name in after else "was removed"

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -18,6 +18,10 @@ from warrener.fs.site_layout import SiteLayout
 
 MAX_SCRIPT_BYTES = 1024 * 1024
 """A larger file is not searched for the names of other files."""
+
+if TYPE_CHECKING:
+    from warrener.core.doctor_findings import DoctorFinding
+    from warrener.messages.dispatches import RunSite
 
 WaitReporter = Callable[[str], None]
 """Receives a message for users about what an attempt is waiting for."""
@@ -193,4 +197,20 @@ class RemoteJobHost(JobHost, Protocol):
 
     async def add_host_files(self, project: str, entries: Sequence[Entry]) -> None:
         """Copy the file at the `source` of each entry into the host's store. Raise `OSError` if one does not match."""
+        ...
+
+
+class OtherSites(AsyncCloseable, Protocol):
+    """The sites in `WARRENER_OTHER_SITES`, which have the files of a worker's cross-site jobs."""
+
+    def open_store(self, project: str, site: RunSite, origin: str = "") -> ContentStore | None:
+        """Return a project's store at a site, with the name `site:SITE`, or None if that site is not listed.
+
+        With `origin`, its `get` also finds the contents that have stayed in the store with that name, on one of that
+        site's job hosts. Its methods raise `TaskFailedError` if the site is not the expected one, or stays unreachable.
+        """
+        ...
+
+    async def check(self) -> Sequence[DoctorFinding]:
+        """Check the access to each of the sites."""
         ...

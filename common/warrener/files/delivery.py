@@ -29,10 +29,10 @@ from warrener.files.base import MissingContentError
 from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
 from warrener.files.digests import lock
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, copy_content
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.safe_io import close_on_fork, open_directory, open_regular_file, try_lock, write_atomically
 from warrener.fs.threads import raise_if_cancelled
-from warrener.transfers.local_access import LocalAccess
 
 STATE_DIR_NAME = ".warrener"
 _OWN_FILES = LocalAccess(trusts_workflows=True)

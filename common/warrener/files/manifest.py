@@ -8,7 +8,7 @@ import json
 import posixpath
 import re
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import groupby, starmap, takewhile
 from pathlib import PurePosixPath
@@ -23,6 +23,7 @@ FUNCTIONS_DIR = ".warrener/functions"
 """The directory of an upload that has the modules of a Python workflow, by their import names."""
 
 _MAX_MERGED_ENTRIES = 100
+_MAX_NAMED_CHANGES = 3
 _MAX_MODE = 0o777
 _MAX_PATH_LENGTH = 4_096
 _MAX_LINK_DEPTH = 8
@@ -373,3 +374,13 @@ class PathPatterns:
             or path in self._parents
             or any(all(map(matches_glob, pattern.split("/"), parts)) for pattern in self._globs)
         )
+
+
+def describe_file_change(before: Mapping[str, str], after: Mapping[str, str]) -> str:
+    """Name the first few paths whose identities differ, or return an empty string if there are none."""
+    changed = sorted(path for path in before.keys() | after.keys() if before.get(path) != after.get(path))
+    named = [
+        f"{path} {'was added' if path not in before else 'changed' if path in after else 'was removed'}"
+        for path in changed[:_MAX_NAMED_CHANGES]
+    ]
+    return ", ".join(named) + (f", and {len(changed) - len(named):,} more" if changed[len(named) :] else "")

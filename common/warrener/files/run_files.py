@@ -11,7 +11,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from cachetools import LRUCache
 
@@ -22,6 +21,7 @@ from warrener.files.base import (
     MAX_SCRIPT_BYTES,
     ContentStore,
     MissingContentError,
+    OtherSites,
     ProgressReporter,
     Storage,
     UploadedFiles,
@@ -49,9 +49,6 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite, UploadDownloadLink
 from warrener.messages.files import FilesRequest, Layer
-
-if TYPE_CHECKING:
-    from warrener.targets.provider import OtherSites
 
 _MAX_CACHED_ENTRIES = 500_000
 _MAX_CACHED_UPLOADS = 16

@@ -11,6 +11,8 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Final
 
+READ_ONLY_PREFIX = "ro:"
+"""The prefix that marks a root in the settings as read-only."""
 PROJECT_PLACEHOLDER: Final = "{project}"
 
 current_project: Final[ContextVar[str | None]] = ContextVar("current_project", default=None)

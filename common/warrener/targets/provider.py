@@ -11,7 +11,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Any, ClassVar, Final, NamedTuple, Protocol
+from typing import Any, ClassVar, Final, NamedTuple
 
 from pydantic import BaseModel, ConfigDict
 
@@ -21,12 +21,11 @@ from warrener.core.control_characters import shorten_reason
 from warrener.core.doctor_findings import DoctorFinding, ok
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import AttemptRef, WorkerName
-from warrener.files.base import ContentStore, JobHost, WaitReporter
+from warrener.files.base import JobHost, OtherSites, WaitReporter
 from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.dispatches import RunSite
 from warrener.plugins import PluginGroup
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups
@@ -57,22 +56,6 @@ class ResolvedImage(NamedTuple):
     reference: str
     identity: str
     warning: str = ""
-
-
-class OtherSites(AsyncCloseable, Protocol):
-    """The sites in `WARRENER_OTHER_SITES`, which have the files of a worker's cross-site jobs."""
-
-    def open_store(self, project: str, site: RunSite, origin: str = "") -> ContentStore | None:
-        """Return a project's store at a site, with the name `site:SITE`, or None if that site is not listed.
-
-        With `origin`, its `get` also finds the contents that have stayed in the store with that name, on one of that
-        site's job hosts. Its methods raise `TaskFailedError` if the site is not the expected one, or stays unreachable.
-        """
-        ...
-
-    async def check(self) -> Sequence[DoctorFinding]:
-        """Check the access to each of the sites."""
-        ...
 
 
 class TargetProvider(ABC, AsyncCloseable):

@@ -22,8 +22,6 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.safe_io import open_directory_fd
 
-READ_ONLY_PREFIX = "ro:"
-"""The prefix that marks a root in the settings as read-only."""
 _LINK_ERRORS = frozenset({errno.ELOOP, errno.ENOTDIR})
 
 

@@ -19,12 +19,11 @@ from warrener.config.settings import SiteSettings
 from warrener.config.target_address import list_registered_targets
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
-from warrener.fs.project_roots import expand_roots
+from warrener.fs.project_roots import READ_ONLY_PREFIX, expand_roots
 from warrener.plugins import PluginGroup
 from warrener.ssh.client import DEFAULT_SSH_PORT, SshDestination, SshHost
 from warrener.ssh.connections import SshConnectionPool, uses_own_credentials
 from warrener.transfers.address_checks import resolve_allowed_addresses
-from warrener.transfers.confined_paths import READ_ONLY_PREFIX
 
 _ANY_HOST: Final = "*"
 

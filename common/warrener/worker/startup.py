@@ -24,6 +24,7 @@ from warrener.core.errors import MembershipUnavailableError
 from warrener.core.ids import WorkerName, new_instance_id
 from warrener.core.pools import qualify_worker
 from warrener.core.task_kinds import TaskKind
+from warrener.files.local_access import LocalAccess
 from warrener.fs.cleanup_policy import CleanerFactory
 from warrener.fs.site_layout import SiteLayout
 from warrener.membership.base import ClusterMembership
@@ -35,7 +36,6 @@ from warrener.runtime.messaging import get_login_pool
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
 from warrener.scheduling.placement.resources import MIB
-from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
 from warrener.worker.host.drain_signal import handle_drain_signal

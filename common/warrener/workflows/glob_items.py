@@ -8,10 +8,10 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
 from warrener.files.base import UploadedFiles, WaitReporter
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView
 from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import ObjectStoreTransfer
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import match_source_paths, suggest_path
 from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.spec.globs import match_glob, to_star_pattern

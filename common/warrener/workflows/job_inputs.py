@@ -27,6 +27,7 @@ from warrener.core.shell_and_paths import is_external_path, is_url, normalize_pa
 from warrener.files.base import MAX_SCRIPT_BYTES, AbsoluteInputs, UploadedFiles
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import MIN_LINKED_BYTES
+from warrener.files.local_access import LocalAccess, OtherDirectoryError
 from warrener.files.manifest import (
     UPLOAD_STORE,
     Entry,
@@ -39,7 +40,6 @@ from warrener.files.manifest import (
 )
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_file, open_resolved_file, read_regular_file
-from warrener.transfers.local_access import LocalAccess, OtherDirectoryError
 from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from typing import NamedTuple
 from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.delivery_record import Publication
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, FileView, InvalidManifestError, Manifest, PathPatterns, parse_entry
 from warrener.files.workspace import format_names
 from warrener.sdk.file_access import list_file_versions
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import match_source_paths
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 

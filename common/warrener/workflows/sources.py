@@ -25,8 +25,8 @@ from warrener.core.shell_and_paths import is_external_path, is_url, normalize_pa
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
 from warrener.core.yaml_shorthands import ensure_list
+from warrener.files.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.files.manifest import Entry, FileView, has_overlap
-from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.workflows.command_words import CommandWord
 from warrener.workflows.glob_items import UnusableNameError, list_glob_items
 from warrener.workflows.job_inputs import InputResolver, SourceReader, match_source_paths, suggest_path

@@ -22,6 +22,8 @@ from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, UnavailableError
 from warrener.core.ids import WorkerName
 from warrener.environments.host import AgentCall
+from warrener.files.base import OtherSites
+from warrener.files.local_access import LocalAccess
 from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
@@ -31,8 +33,7 @@ from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target
 from warrener.targets.host_checks import HostCommandResult, evaluate_host
-from warrener.targets.provider import HOST_SUBJECT, OtherSites, TargetProvider
-from warrener.transfers.local_access import LocalAccess
+from warrener.targets.provider import HOST_SUBJECT, TargetProvider
 from warrener.worker.host.site_inventory import get_site_fingerprint
 from warrener.worker.standby_takeover import WorkerFailoverLeaseRecord
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner

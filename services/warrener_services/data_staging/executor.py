@@ -29,6 +29,7 @@ from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import has_scheme
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_selected
 from warrener.files.relay import RelayedStore
 from warrener.files.run_files import RunFiles, SiteFiles
@@ -47,7 +48,6 @@ from warrener.transfers.base import (
 )
 from warrener.transfers.directory_listing import NoMatchError, get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
-from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import SourceReader
@@ -58,14 +58,14 @@ from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.item_readers import list_glob_page, read_file_page
-from warrener_services.data_staging.publishing import BucketPublisher, offer_to_client, publish_to_directory
-from warrener_services.data_staging.task_files import TaskDirectoryTransfer
-from warrener_services.data_staging.transfers.file import FileUrlTransfer
-from warrener_services.data_staging.transfers.job_host import (
+from warrener_services.data_staging.job_host import (
     copy_into_host_store,
     find_host_stores,
     open_outputs_on_host,
 )
+from warrener_services.data_staging.publishing import BucketPublisher, offer_to_client, publish_to_directory
+from warrener_services.data_staging.task_files import TaskDirectoryTransfer
+from warrener_services.data_staging.transfers.file import FileUrlTransfer
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 _MAX_LOGGED_PATHS: Final = 1_000

@@ -11,10 +11,10 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.validation_messages import format_name
 from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ItemFilePage, ReadItemFileSpec, get_glob_page, read_item_page

@@ -22,11 +22,11 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.files.delivery import STATE_DIR_NAME, ContentNeededError, open_delivery
 from warrener.files.delivery_record import DeliveryRecord, Publication
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, FileView
 from warrener.files.run_files import RunFiles
 from warrener.fs.threads import run_in_thread
 from warrener.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches, select_published
 from warrener.workflows.spec.task_kinds import StageTaskSpec

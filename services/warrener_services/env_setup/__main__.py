@@ -11,8 +11,8 @@ import sys
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
-from warrener.files.factory import open_site_files
 from warrener.runtime.service import run_service
+from warrener.targets.site_files import open_site_files
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import TaskExecutor
 from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker

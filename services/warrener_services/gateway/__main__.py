@@ -22,14 +22,14 @@ from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.ids import new_token
 from warrener.db.store import open_store
-from warrener.files.factory import open_site_files
+from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
 from warrener.fs.site_layout import SiteLayout
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
-from warrener.transfers.local_access import LocalAccess
+from warrener.targets.site_files import open_site_files
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import FullLogReader, GatewayContext, JobExaminer, LocalServer

@@ -28,6 +28,7 @@ from warrener.db.rows.configuration import get_setting_values
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.db.rows.pools import PoolDirectory
 from warrener.events.journal import EventJournal, open_journal
+from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
 from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
@@ -37,7 +38,6 @@ from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.planning.run_admission import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets

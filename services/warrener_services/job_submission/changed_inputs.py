@@ -14,8 +14,8 @@ from pathlib import Path
 from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import is_url
 from warrener.files.base import UploadedFiles
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, FileView, PathPatterns
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 

@@ -16,9 +16,9 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN
 from warrener.environments.images import SIF_NAME, get_engine_marker
 from warrener.environments.lifecycle import get_project_marker
+from warrener.files.local_access import LocalAccess
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import ContainerMount
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.spec.confinement import build_confinement_error
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE

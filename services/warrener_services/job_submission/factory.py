@@ -11,13 +11,13 @@ from warrener.config.dynamic import get_effective_settings
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_kind_queues
 from warrener.files.base import JobHost, RemoteJobHost
-from warrener.files.factory import open_site_files
+from warrener.files.local_access import LocalAccess
 from warrener.files.relay import register_host
 from warrener.files.run_files import SiteFiles
 from warrener.fs.threads import run_in_thread
 from warrener.targets.base import Target
 from warrener.targets.provider import TargetProvider
-from warrener.transfers.local_access import LocalAccess
+from warrener.targets.site_files import open_site_files
 from warrener.worker.startup import get_site
 from warrener.worker.targets import get_served_targets
 from warrener_services.job_submission.executor import JobExecutor

@@ -30,11 +30,11 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
-from warrener.events.cache_keys import describe_file_change
 from warrener.files.base import JobHost, MissingContentError, WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, open_delivery
 from warrener.files.directory_store import DigestMismatchError
-from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatterns, overlay
+from warrener.files.local_access import LocalAccess
+from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatterns, describe_file_change, overlay
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
 from warrener.fs.threads import run_in_thread
@@ -50,7 +50,6 @@ from warrener.messages.files import (
 from warrener.messages.run_files import MAX_DRY_RUN_TASKS, RunFileRequest, RunFileResponse
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
-from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader

@@ -10,12 +10,12 @@ from contextlib import suppress
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
 from warrener.files.base import AbsoluteInputs
 from warrener.files.digests import DigestCache
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry
 from warrener.files.run_files import LocalStore
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, Workspace, WorkspacePlan, open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import SourceReader
 
 

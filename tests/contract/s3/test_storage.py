@@ -14,9 +14,9 @@ from tests.support.servers.s3 import Bucket
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.files.base import ContentStore, MissingContentError, wait_reporter
-from warrener.files.factory import open_site_files
 from warrener.files.manifest import Entry
 from warrener.fs.site_layout import SiteLayout
+from warrener.targets.site_files import open_site_files
 from warrener_plugins.s3.client import S3Client
 from warrener_plugins.s3.storage import S3Storage
 from warrener_plugins.testing.stores import ContentStoreTestSuite, Damage, write_contents

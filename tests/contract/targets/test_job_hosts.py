@@ -11,13 +11,13 @@ import pytest
 from tests.support.servers.sshd import SshServer
 from tests.support.ssh import make_ssh_settings
 from warrener.files.base import ContentStore, JobHost
+from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
 from warrener.targets.provider import TargetProvider
-from warrener.transfers.local_access import LocalAccess
 from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider
 from warrener_plugins.testing.stores import ContentStoreTestSuite, Damage

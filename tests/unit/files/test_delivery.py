@@ -24,8 +24,8 @@ from warrener.files.delivery import ContentNeededError, Delivery, open_delivery
 from warrener.files.delivery_record import Publication
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import DirectoryStore
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, overlay
-from warrener.transfers.local_access import LocalAccess
 
 Tree = dict[str, str]
 """The text of each file, `/` for a directory, and `-> target` for a link."""

@@ -15,10 +15,10 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.files import digests, directory_store
 from warrener.files.directory_store import DigestMismatchError
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, overlay
 from warrener.files.workspace import Workspace, WorkspacePlan, get_job_dir, open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import SourceReader
 
 LARGE_BYTES = 100_000

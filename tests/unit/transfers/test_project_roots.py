@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidSettingsError, TaskFailedError
+from warrener.files.local_access import LocalAccess
 from warrener.fs.project_roots import current_project
-from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.ssh import AllowedSshDirectory, resolve_location
 from warrener_plugins.s3.client import S3Client
 from warrener_plugins.s3.transfer import S3Transfer

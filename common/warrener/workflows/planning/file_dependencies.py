@@ -40,7 +40,7 @@ from warrener.workflows.planning.graph import (
     find_cycle,
     get_guaranteed_edges,
 )
-from warrener.workflows.planning.map_chains import DeclaredPath, describe_unexplained_item, list_declared_paths
+from warrener.workflows.planning.map_chains import describe_unexplained_item
 from warrener.workflows.planning.map_items import MAX_ITEMS_CHARS, bind_item, resolve_items
 from warrener.workflows.planning.path_patterns import (
     ItemScope,
@@ -53,6 +53,7 @@ from warrener.workflows.planning.path_patterns import (
     is_same_item,
     to_stars,
 )
+from warrener.workflows.spec.declared_paths import DeclaredPath, list_declared_paths
 from warrener.workflows.spec.directory import iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import TaskSpec

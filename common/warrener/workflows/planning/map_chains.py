@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final
 
 from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name, has_scheme
+from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
 from warrener.scheduling.joins import ON_EACH, JoinMode
 from warrener.workflows.planning.path_patterns import (
     ItemScope,
@@ -24,44 +24,13 @@ from warrener.workflows.planning.path_patterns import (
     is_same_item,
 )
 from warrener.workflows.spec.control_flow import ForEachSpec
-from warrener.workflows.spec.job_files import list_file_locations
+from warrener.workflows.spec.declared_paths import DeclaredPath, list_declared_paths
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateError, check_cpu_limit
 
 _NOT_INHERITED: Final = {"key": None, "max_parallel": None, "tolerate": 0, "on_failure": "wait"}
-
-
-class DeclaredPath(NamedTuple):
-    """A path in the run directory that a task reads or writes, and where it is written in the definition."""
-
-    text: str
-    location: JsonPath
-
-
-def list_declared_paths(task: TaskSpec, field: str) -> list[DeclaredPath]:
-    """Return a job's `inputs` or `outputs`, or the local sources, destinations or published files of a stage task."""
-    if task.kind is TaskKind.JOB:
-        texts = task.spec.get(field, ())
-        locations = list_file_locations(task.spec, field) if texts else ()
-        return [
-            DeclaredPath(text, (*task.spec_path, *location))
-            for text, location in zip(texts, locations, strict=True)
-            if isinstance(text, str)
-        ]
-    if task.kind is TaskKind.STAGE and "publish" in task.spec:
-        texts = task.spec["publish"]["files"] if field == "inputs" else ()
-        return [DeclaredPath(text, ("publish", n)) for n, text in enumerate(texts)]
-    items = task.spec.get("items") if task.kind is TaskKind.STAGE else None
-    side, other = ("from", "to") if field == "inputs" else ("to", "from")
-    return [
-        DeclaredPath(item[side], (*task.spec_path, n, side))
-        for n, item in enumerate(items if isinstance(items, list) else ())
-        if isinstance(item, dict) and isinstance(item.get(side), str) and not has_scheme(item[side])
-        # If the other side is in the run directory, a template on this side gives a URL.
-        if not isinstance(item.get(other), str) or has_scheme(item[other]) or item[other].startswith(TEMPLATE_OPEN)
-    ]
 
 
 def describe_unexplained_item(text: str) -> str:

@@ -14,7 +14,7 @@ from warrener.files.manifest import has_overlap
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.planning.file_dependencies import TaskFileDependencies, is_task_result
 from warrener.workflows.planning.graph import TaskEdges
-from warrener.workflows.planning.map_chains import list_declared_paths
+from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.task import TaskSpec
 
 _NO_FILES = TaskFileDependencies()

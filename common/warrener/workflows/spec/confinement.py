@@ -19,8 +19,8 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import iter_strings
 
 if TYPE_CHECKING:
+    from warrener.files.local_access import LocalAccess
     from warrener.messages.dispatches import Dispatch
-    from warrener.transfers.local_access import LocalAccess
 
 # `init`, `config` and `setup` come from the targets file. The parser rejects them in a workflow.
 _ALLOWED_FIELDS: Mapping[str, frozenset[str]] = {

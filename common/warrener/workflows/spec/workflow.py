@@ -23,13 +23,12 @@ from warrener.core.task_kinds import PUBLISH_TASK_NAME, SITE_BOUND_KINDS, TaskKi
 from warrener.core.task_queues import TaskQueue
 from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ensure_list
+from warrener.files.local_access import NO_DIRECTORY_MESSAGE
 from warrener.messages.base import DigestText, NameText
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
-from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE
-from warrener.workflows.planning.map_chains import list_declared_paths
 from warrener.workflows.spec.base import (
     NameSyntaxRule,
     SpecModel,
@@ -40,6 +39,7 @@ from warrener.workflows.spec.base import (
 from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.control_flow import Dependency
 from warrener.workflows.spec.data_fields import AwaitsField, TopicName, parse_awaits
+from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.environment_tasks import add_environment_tasks
 from warrener.workflows.spec.notify import NotifySpec

@@ -9,10 +9,10 @@ from typing import Self
 from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.files.local_access import LocalAccess
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.threads import run_in_thread
 from warrener.transfers.base import Transfer, TransferContext, TransferSourceFile
-from warrener.transfers.local_access import LocalAccess
 
 CHUNK_BYTES = 1024 * 1024
 # KeyError means that the member is missing, and RuntimeError that it is encrypted or uses an unknown compression.

@@ -45,7 +45,6 @@ _SHIPPED_MODULES = {
         "targets/*.py",
         "transfers/__init__.py",
         "transfers/confined_paths.py",
-        "transfers/local_access.py",
         "workflows/__init__.py",
         "workflows/command_words.py",
         "workflows/job_inputs.py",

@@ -23,6 +23,7 @@ from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.files.base import AbsoluteInputs
 from warrener.files.digests import DigestCache, lock
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry
 from warrener.files.workspace import Workspace, WorkspacePlan, open_store
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
@@ -32,7 +33,6 @@ from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
-from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import SourceReader, match_source_paths
 from warrener_plugins.hpc.batch import compute_node_script
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner

@@ -25,11 +25,11 @@ from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.sizes import format_size
+from warrener.files.local_access import LocalAccess, get_fixed_part
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 from warrener.maintenance.site_cleanup import CleanupStoppedError
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
-from warrener.transfers.local_access import LocalAccess, get_fixed_part
 
 _DISK_FULL_BYTES = 100 * 1024**2
 _DISK_LOW_BYTES = 1024**3

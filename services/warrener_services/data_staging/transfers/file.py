@@ -34,6 +34,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.system import sync_filesystem
 from warrener.environments.lifecycle import get_project_marker
+from warrener.files.local_access import LocalAccess
 from warrener.fs.project_roots import current_project
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
@@ -60,7 +61,6 @@ from warrener.transfers.directory_listing import (
     join_location,
     list_matching_files,
 )
-from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
 
 

@@ -16,7 +16,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.plugins import PluginGroup
 
 if TYPE_CHECKING:
-    from warrener.targets.provider import OtherSites
+    from warrener.files.base import OtherSites
 
 STORAGE_BACKENDS = PluginGroup("warrener.storage_backends", "storage backend", Storage)
 

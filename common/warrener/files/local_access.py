@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
-from warrener.fs.project_roots import PROJECT_PLACEHOLDER, expand_roots
-from warrener.transfers.confined_paths import READ_ONLY_PREFIX
+from warrener.fs.project_roots import PROJECT_PLACEHOLDER, READ_ONLY_PREFIX, expand_roots
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
