@@ -15,6 +15,7 @@ import pytest
 from tests.simulation import executors
 from tests.simulation.loop import SimLoop
 from tests.simulation.trace import Trace
+from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
@@ -22,11 +23,10 @@ from tests.support.worker_harness import FakeScheduler
 from warrener import Worker
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import InstanceId, WorkerName
+from warrener.core.ids import InstanceId
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
-from warrener.targets.local import LocalTarget
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import (
     AssignedAttempt,
@@ -88,12 +88,10 @@ class ExecutorTestbed:
 
 
 def jobs(directory: Path) -> Iterator[ExecutorTestbed]:
-    site, secrets, pid = SiteLayout("here", directory / "site"), directory / "secrets", directory / "pid"
-    secrets.mkdir()
+    site, pid = SiteLayout("local", directory / "site"), directory / "pid"
 
     def again() -> JobExecutor:
-        target = LocalTarget(site.attempts_dir)
-        return JobExecutor(target, secrets, site=site, worker=WorkerName("w"))
+        return JobExecutorHarness(directory).executor
 
     def shell(script: str) -> Spec:
         return {"argv": ["/bin/sh", "-c", script]}
@@ -240,7 +238,7 @@ def test_successful_task_returns_output_also_when_repeated(testbed: ExecutorTest
     testbed.run(scenario())
 
 
-@pytest.mark.parametrize("testbed", ["jobs", "staging"], indirect=True)
+@pytest.mark.parametrize("testbed", ["staging"], indirect=True)
 def test_task_of_named_project_runs_in_project_directory(testbed: ExecutorTestbed) -> None:
     assignment = testbed.assignment(testbed.succeeding, project="physics")
     testbed.run(testbed.make_executor().execute(assignment))

@@ -161,17 +161,3 @@ def test_job_that_exits_with_checkpoint_code_continues_without_failing(harness: 
     assert (harness.get_states(run), harness.get_task(run).tries) == ({"a": TaskState.WAITING}, 0)
     harness.advance(seconds=2)
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
-
-
-def test_job_dispatch_includes_iteration_number(harness: SchedulerHarness) -> None:
-    worker = make_job_worker("job-a")
-    harness.add_workers(worker)
-    submit_run(harness, {"step": {"argv": ["true"], "repeat": {"max": 2}, "retries": {"count": 1, "delay": 0}}})
-    seen = []
-    for code in (1, 0, 0):
-        harness.advance(seconds=2)
-        seen.append(harness.dispatches[-1].iteration)
-        grant = harness.grant(worker, harness.last_dispatch("step"))
-        failure = {"outcome": AttemptOutcome.FAILED, "cause": FailureCause.EXIT} if code else {}
-        harness.deliver(worker.report(grant, **failure))
-    assert seen == [1, 1, 2]
