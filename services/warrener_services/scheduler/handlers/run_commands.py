@@ -90,7 +90,11 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
         tick.state.schedule_poll(tick.now)
         return False
     if command.action in _TASK_REOPENING_ACTIONS and (driver := find_driver(tick, run)) is not None:
-        tick.audit_command(command, f"{driver.name} decides which of its tasks run; start that program again instead")
+        problem = f"{driver.name} decides which of its tasks run; start that program again instead"
+        tick.audit_command(command, problem)
+        if run.rerun_pending:  # The scheduler has asked for this rerun, and the run cannot go on without it.
+            tick.runs.set_rerun_pending(run, is_pending=False)
+            _fail_run(tick, run, f"{command.reason}, but {problem}")
         return True
     if command.action in _TASK_REOPENING_ACTIONS and tick.tasks.finished:
         propagate_task_results(tick)
@@ -420,8 +424,7 @@ def _rerun_irreproducible(tick: Tick, run: RunRow, graph: RunGraph) -> bool:
     try:
         reject_generators(tick, run, graph, rerun)
     except InvalidStateError as error:
-        run.outcome = RunState.FAILED
-        request_halt(tick, run, str(error), include_running=True)
+        _fail_run(tick, run, str(error))
         raise
     if not _stop_for_rerun(tick, run, graph, rerun, graph.list_active(rerun)):
         return False
@@ -429,6 +432,11 @@ def _rerun_irreproducible(tick: Tick, run: RunRow, graph: RunGraph) -> bool:
         tick.tasks.set_flag(graph.rows[n], TaskFlag.FORCED)
     reopen_tasks(tick, run, graph, rerun, partial_maps=partial_maps, named=named)
     return True
+
+
+def _fail_run(tick: Tick, run: RunRow, reason: str) -> None:
+    run.outcome = RunState.FAILED
+    request_halt(tick, run, reason, include_running=True)
 
 
 def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) -> set[int]:
