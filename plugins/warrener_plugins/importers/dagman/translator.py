@@ -98,7 +98,8 @@ class DagTranslator:
 
     def translate(self, graph: FlattenedDag) -> dict[str, Json]:
         """Return the workflow definition for a graph, without the workflow name."""
-        return self._add_directory_param(_DagTaskBuilder(self, graph).build_definition())
+        definition = self._add_directory_param(_DagTaskBuilder(self, graph).build_definition())
+        return {"directory": str(self.directory.path), **definition}
 
     def translate_sub_dag(self, dag: ParsedDagFile) -> str:
         """Translate a sub-DAG to a sub-workflow unless that is already done, and return the sub-workflow's name."""
@@ -122,7 +123,8 @@ class DagTranslator:
 
     def _add_directory_param(self, definition: dict[str, Json]) -> dict[str, Json]:
         directory = {"type": "string", "default": str(self.directory.path), "description": "The directory of the DAG"}
-        return {"params": {"source_dir": directory, **definition.pop("params", {})}, **definition}
+        params = {"source_dir": directory, **definition.pop("params", {})}
+        return {"params": params, "defaults": {"workdir": "project"}, **definition}
 
     def get_description(self, graph_node: FlattenedDagNode) -> CondorSubmitDescription | None:
         """Return the submit description of a node, or None if it has none.
