@@ -32,6 +32,7 @@ IMAGE = f"sha256:{'0' * 64}"
             for name in ("function", "modules", "target_options", "target", "field_of_the_future")
         ),
         ("job", JOB | {"checkpoint": {}}),
+        ("job", JOB | {"workdir": "project"}),
         ("job", JOB | {"inputs": ["./../x"]}),
         ("job", {FILES_FIELD: {"queries": [{"job": JOB | {"function": "m:f"}}]}}),
         ("env", {}),

@@ -497,20 +497,24 @@ class _OutputScan:
             return
         self._add(link.path, target, target.lstat())
         for name, stats in _walk(target, "") if target.is_dir() else ():
-            self._add(f"{link.path}/{name}", target / name, stats)
+            child = target / name  # A source directory may contain more than the job got, such as Warrener's keys.
+            if self._is_own(child.parent if stat.S_ISLNK(stats.st_mode) else child):
+                self._add(f"{link.path}/{name}", child, stats)
 
     def _is_own(self, real_path: Path) -> bool:
         """Return whether a path is one of the job's own files or inputs. It may be unable to read any others."""
+        return real_path.is_relative_to(self._root) or str(real_path) in self._input_paths
+
+    @cached_property
+    def _root(self) -> Path:
         depth = 0 if self._plan.project_dir else _get_nesting(self._inputs).count("/")
-        if real_path.is_relative_to((self._job_dir, *self._job_dir.parents)[depth]):
-            return True
-        stored = (
-            self._store.get_path(e.key).resolve() for e in self._inputs.values() if e.kind == "file" and not e.source
-        )
-        return (
-            any(str(real_path) == (entry.source or entry.path) for entry in self._inputs.values())
-            or real_path in stored
-        )
+        return (self._job_dir, *self._job_dir.parents)[depth]
+
+    @cached_property
+    def _input_paths(self) -> set[str]:
+        inputs = [entry for entry in self._inputs.values() if entry.kind != "link"]
+        stored = (str(self._store.get_path(e.key).resolve()) for e in inputs if e.kind == "file" and not e.source)
+        return {*(entry.source or entry.path for entry in inputs), *stored}
 
     def _reject(self, name: str, problem: str) -> None:
         if self._plan.outputs:

@@ -107,7 +107,7 @@ class JobContainer(NamedTuple):
         mounts: What the job sees of the host, besides its directory and its result and progress files.
         resources: The limits for the engine to enforce. A batch system cannot limit the children of a daemon.
         launcher: A command prefix for the client, which runs `init` lines and loads modules.
-        run_dir: A directory that earlier containers could write to. No mount follows a link out of it.
+        run_dir: The run's directory. A target that merges mounts must not mount a directory above it.
         is_confined: Whether the job is untrusted. It then gets no network, and nothing that the engine adds by default.
     """
 

@@ -388,11 +388,7 @@ class ContainerJobRunner(runner.JobRunner):
     def _list_mounts(self) -> list[tuple[str, str, bool]]:
         own = [self._directory, self._env[b"WARRENER_OUTPUT"].rpartition(b"/")[0]]
         mounts = [(path, path, True) for path in map(os.fsdecode, own)] + [(path, "", True) for path in TEMP_DIRS]
-        run_dir = Path(self._engine.container["run_dir"])
         for path, source, is_writable in self._engine.container["mounts"]:
-            # An earlier container may have put a link into the run directory, to get at other files of the host.
-            if Path(source).is_relative_to(run_dir) and not Path(source).resolve().is_relative_to(run_dir.resolve()):
-                raise OSError(f"{source} is a symbolic link that leaves the run directory")
             if not source and not is_writable:
                 mounts += [(found, origin, False) for found, origin in expand_input(path).items()]
             else:

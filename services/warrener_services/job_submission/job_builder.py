@@ -31,7 +31,6 @@ from warrener.targets.shell_setup import SETUP_ERROR_PREFIX, SETUP_FAILED_EXIT_C
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec, TargetSetupSpec
 
 MISSING_ENVIRONMENT_MESSAGE = "the job's environment is not on this host"
-"""The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
 
 
 def apply_default_image(spec: JobSpec, image: str) -> JobSpec:

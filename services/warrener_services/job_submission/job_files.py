@@ -355,7 +355,8 @@ class JobFiles:
             inputs=entries,
             outputs=spec.outputs,
             temporary=spec.temporary,
-            input_mode=spec.input_mode,
+            # The owner of a hard link can make it writable, and a confined job must not change a staging root.
+            input_mode="copy" if dispatch.is_confined else spec.input_mode,
             project_dir=str(resolved.project_dir or ""),
             inline_files=[*spec.files],
             support=support,
@@ -391,11 +392,11 @@ class JobFiles:
             return []
         declared, mounts = PathPatterns(spec.inputs), dict[str, ContainerMount]()
         for entry in entries:
-            if project_dir is not None and (path := Path(os.path.normpath(project_dir / entry.path))).is_relative_to(
-                project_dir
-            ):
-                continue
-            if project_dir is not None and entry.path.startswith("../"):
+            path = Path(os.path.normpath(Path(project_dir or "/", entry.path)))
+            if project_dir is not None and path.is_relative_to(project_dir):
+                if entry.source and not Path(entry.source).is_relative_to(project_dir):  # A symlink leads there.
+                    mounts[entry.source] = ContainerMount(entry.source, entry.source)
+            elif project_dir is not None and entry.path.startswith("../"):
                 mounts[str(path)] = ContainerMount(str(path), entry.source)
             elif entry.path.startswith("../"):
                 root = str(get_job_dir(self.host.site, dispatch.ref, ()))

@@ -27,13 +27,14 @@ _ALLOWED_FIELDS: Mapping[str, frozenset[str]] = {
     TaskKind.ENV: frozenset({"container", "target", "init", "config", "pinned", "pinned_digest"}),
     TaskKind.JOB: DIRECTORY_FIELDS | {
         "argv", "shell", "before", "after", "env", "secrets", "environment", "files", "resources", "inputs", "produced",
-        "outputs", "temporary", "file_layout", "target", "setup", "code", "notice",
+        "outputs", "temporary", "file_layout", "target", "setup", "code", "notice", "upstream_outputs", "workdir",
+        "input_mode",
     },
 }  # fmt: skip
 _ADVICE = {
     **dict.fromkeys(("pip", "conda", "packages", "modules", "application"), "put the software into an image"),
     "function": "run the code as a command",
-    "checkpoint": "let the job keep its state in the run directory",
+    "checkpoint": "split the work into tasks that pass their state on as outputs",
 }
 
 
@@ -66,6 +67,8 @@ def _is_set(value: object) -> bool:
 def _find_unsafe_path(spec: Mapping[str, Any]) -> str | None:
     from warrener.environments.image_references import REFERENCE_PATTERN
 
+    if spec.get("workdir") not in (None, "private"):
+        return "it has `workdir: project`; declare its inputs and outputs instead"
     image = str(spec.get("container", "")).removeprefix("docker://")
     if image and TEMPLATE_OPEN not in image and not REFERENCE_PATTERN.fullmatch(image):
         return "its image is a SIF file; push it to a registry as an OCI image"
