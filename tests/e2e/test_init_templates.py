@@ -40,18 +40,6 @@ def test_template_workflow_succeeds(terminal: Terminal, template: str, descripti
     assert description in output
 
 
-def test_pipeline_can_be_rerun_from_first_task(terminal: Terminal) -> None:
-    run = json.loads(terminal.check_output("submit", "pipeline.yaml", "--watch", "--json"))["id"]
-    # The template's header recommends this command, because the `finally` task has removed the table.
-    terminal.check_output("rerun", run, "--from", "table")
-    again = wait_until_sync(
-        lambda: json.loads(terminal.check_output("status", run, "--json")),
-        lambda seen: seen["state"] == "succeeded" and all(task["attempt"] == 2 for task in seen["tasks"]),
-        timeout_s=60,
-    )
-    assert len(again["tasks"]) == 5
-
-
 def test_files_template_runs_task_per_file(terminal: Terminal) -> None:
     assert json.loads(terminal.check_output("submit", "files.yaml", "--watch", "--json"))["state"] == "succeeded"
     assert (terminal.directory / "counts.txt").read_text() == "6\n5\n"

@@ -13,7 +13,7 @@ from warrener_services.cli.formatting.terminal import print_json, print_line, pr
 from warrener_services.cli.options import JsonOption
 
 TEMPLATES = {
-    "pipeline": "sequential and parallel steps, with a final cleanup",
+    "pipeline": "sequential and parallel steps that pass on a file",
     "sweep": "a parameter sweep, with one run per row of a table",
     "files": "the same task for each file in a list",
     "calls": "tasks that call your own Python functions",

@@ -1,10 +1,10 @@
-# A pipeline: create a table, read it in two parallel jobs, report their outputs, and clean up.
+# A pipeline: create a table, read it in two parallel jobs, and report their outputs.
 #
 #     warrener run pipeline.yaml
 #     warrener run pipeline.yaml -p rows=50
 #
-# The tasks of a run share a working directory. The clean-up task always deletes table.txt, so after a failure, use
-# `warrener rerun RUN --from table` to start again from the beginning.
+# Each job has its own directory, and gets the files that its upstream tasks have written. After a failure,
+# `warrener rerun last` continues with the failed task.
 
 workflow: pipeline
 params:
@@ -30,8 +30,3 @@ tasks:
 
   report:                       # depends on `total` and `largest`, because it uses their outputs
     argv: [echo, "The sum is {{ tasks.total.output.sum }}, the largest is {{ tasks.largest.output.value }}."]
-
-  clean-up:
-    argv: [rm, -f, table.txt]
-
-finally: [clean-up]             # runs after all other tasks have finished
