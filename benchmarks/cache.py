@@ -27,10 +27,13 @@ from warrener.messages.submissions import RunSubmission
 VICTIMS = {"schedulers": ("scheduler", "scheduler@2"), "workers": ("bench", "bench@2", "job_submission")}
 _KEYS, _BATCH_SIZE, _WORK_S = 5, 64, 2
 _COUNTS = ("lookups", "hits", "waited", "executed", "failed", "lost")
-_SHELL = f'exec 9>>"$0"; flock -n 9 || echo overlaps >&9; echo starts >&9; sleep {_WORK_S}; echo $$ >"$WARRENER_OUTPUT"'
+_SHELL = (  # The target of a redirection is not an input, so the growing file does not change the cache key.
+    "exec 9>>{{ params.file }}; flock -n 9 || echo overlaps >&9; echo starts >&9; "
+    f'sleep {_WORK_S}; echo $$ >"$WARRENER_OUTPUT"'
+)
 _WORK = (
     {"call": {"function": "bench.alone", "args": {"file": "{{ params.file }}", "seconds": _WORK_S}}},
-    {"argv": ["sh", "-c", _SHELL, "{{ params.file }}"]},
+    {"shell": _SHELL},
 )
 
 

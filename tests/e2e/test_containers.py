@@ -10,18 +10,16 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
 import httpx
 import pytest
 import yaml
-from warrener_services.job_submission.input_links import MIN_LINKED_BYTES
 
 from tests.support.account import get_ordinary_account
 from tests.support.gateway import wait_for_gateway
-from tests.support.job_executor_harness import JobExecutorHarness, create_image_environment
+from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.containers import (
     ENGINES,
     TOOLS,
@@ -39,10 +37,10 @@ from tests.support.users import create_user
 from tests.support.waiting import wait_until
 from warrener.broker.permissions import get_pool_permissions
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import FailureCause
 from warrener.db.store import open_store
+from warrener.files.directory_store import MIN_LINKED_BYTES
 from warrener.targets.base import JobHandle
-from warrener_services.job_submission.executor import JobExecutor
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(400)]
 
@@ -115,7 +113,8 @@ def test_job_sees_only_its_files_and_reruns_when_its_tag_moves(engine, make_user
     user, elsewhere = make_user(engine), get_ordinary_account().make_directory()
     for name in ("declared", "relative", "private"):
         (elsewhere / name).write_text(f"{name}\n")
-    (user.home / "large").write_bytes(bytes(MIN_LINKED_BYTES))
+    (elsewhere / "large").write_bytes(bytes(MIN_LINKED_BYTES))
+    (user.home / "large").symlink_to(elsewhere / "large")
     inputs = [f"{elsewhere}/declared", f"../{elsewhere.name}/relative", "large"]
     script = f"""{{
         cat /version {inputs[0]} {inputs[1]}; wc -c <large; id -u; echo $FROM_IMAGE ${{HOST_ONLY-unset}}
@@ -179,29 +178,13 @@ def test_cleanup_removes_only_unused_images_that_warrener_pulled(engine, make_us
     assert len({*re.findall(r"\b[0-9a-f]{12}\b", user.run(engine, "images", "--quiet"))} - before) == 3
 
 
-def test_rescue_run_keeps_the_image_of_the_results_that_it_reuses(make_user, registry):
+def test_rerun_keeps_the_image_of_the_results_that_it_reuses(make_user, registry):
     user = make_user("docker")
-
-    def submit(file: str, script: str, option: str, code: int) -> None:
-        image = registry.push("rescued:1", build_layer(texts={file: ""}))
-        tasks = {"a": {"shell": "true"}, "b": {"needs": ["a"], "shell": script}}
-        (user.home / "w.yaml").write_text(
-            json.dumps({"workflow": "w", "defaults": {"container": image}, "tasks": tasks})
-        )
-        user.warrener("submit", "w.yaml", "--watch", option, "done", code=code)
-
-    account = get_ordinary_account()
-    command = account.wrap_command(account.python, "-m", "warrener_services.cli", "up")
-    with subprocess.Popen(command, cwd=user.home, env=user.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as up:
-        try:
-            assert any(b"http://" in line for line in up.stdout)
-            submit("/old", "false", "--rescue-to", 1)
-            submit("/new", "cat /old", "--rescue", 0)
-            user.warrener("admin", "clean", "--older-than", "0s", "--yes")
-        finally:
-            up.terminate()
-            up.communicate()
-    assert "rescued" not in user.run("docker", "images")
+    image = registry.push("moved:1", build_layer(texts={"/old": ""}))
+    tasks = {"a": {"shell": "true"}, "b": {"needs": ["a"], "shell": 'cat /old; [ "$WARRENER_ATTEMPT" = 2 ]'}}
+    user.run_workflow(defaults={"container": image}, tasks=tasks, code=1)
+    registry.push("moved:1", build_layer(texts={"/new": ""}))
+    user.warrener("rerun", "last", "--watch")
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -331,10 +314,12 @@ def submit(user: User, *args: str, code: int = 0, **fields: object) -> str:
 def test_confined_job_reaches_only_the_files_of_its_project(tenant, busybox, registry):
     own, secret = tenant.home, tenant.home.parent / "other/secret"
     (own / "large").write_bytes(bytes(MIN_LINKED_BYTES))
+    (own / "large").chmod(0o444)  # Any other job would get a hard link to it.
+    os.chown(own / "large", get_ordinary_account().uid, -1)
     (own / "small").write_text("small\n")
     (own / "link").symlink_to(secret)
     probe = f"""{{
-        cat {own}/small; wc -c <large; wc -c <made
+        cat {own}/small; wc -c <large; wc -c <made; find large made -links +1
         cat {secret} {own}/l$(echo ink) /proc/*/root{secret} || echo hidden
         touch {own}/new || echo read-only
         wget -qO- http://127.0.0.1:{registry.address.partition(":")[2]}/v2/ || echo offline
@@ -346,6 +331,8 @@ def test_confined_job_reaches_only_the_files_of_its_project(tenant, busybox, reg
         "make": {"shell": f"head -c {MIN_LINKED_BYTES} /dev/zero >made", "outputs": ["made"], "temporary": True},
         "probe": {"shell": probe, "inputs": [f"{own}/small", "large", "made"], "outputs": ["seen"], "cache": True},
         "each": {
+            "inputs": ["ma*"],
+            "workdir": "private",
             "for_each": "sm{rest}",
             "shell": "true",
             "after": {"shell": "test -e /bin/busybox -a ! -e /usr/bin"},
@@ -367,20 +354,22 @@ def test_worker_does_not_act_on_the_host_for_a_confined_job(tenant, busybox):
         "absolute": {"shell": "true", "inputs": [f"{other}/secret"]},
         "input": {"shell": "cat dir/secret", "inputs": ["dir/secret"]},
         "output": {"shell": f"ln -s {other}/secret out", "outputs": ["out"]},
-        "commit": {"shell": "echo >dir/new", "outputs": ["dir/new"]},
-        "inline": {"shell": "true", "files": {"dir/inline": ""}},
+        "directory": {"shell": f"ln -s {other} all", "outputs": ["all"]},
         "result": {"shell": f'ln -sf {other}/secret "$WARRENER_OUTPUT"'},
         "rendered": {"shell": "true", "inputs": ["{{ tasks.plant.output }}"]},
         "upload": {"stage": [{"from": "dir/secret", "to": f"file://{own}/stolen"}]},
-        "download": {"stage": [{"from": f"file://{own}/flow.yaml", "to": "dir/staged"}]},
     }
     plant = f"""ln -s {other} dir; echo '"../default/flow.yaml"' >"$WARRENER_OUTPUT" """
     tasks = {"plant": {"shell": plant}} | {name: {"needs": ["plant"], **task} for name, task in attacks.items()}
-    output = submit(tenant, "--rescue-to", "done", defaults={"container": busybox}, tasks=tasks, code=1)
+    tasks["write"] = {"needs": ["plant"], "shell": "echo >dir/new", "outputs": ["dir/new"], "files": {"dir/inline": ""}}
+    output = submit(tenant, defaults={"container": busybox}, tasks=tasks, code=1)
     assert "CANARY" not in output
     assert "its worker pool requires containers, but an input starts with ../" in output
     assert [*other.iterdir()] == [other / "secret"]
-    assert attacks.keys().isdisjoint(json.loads((own / "done").read_text())["tasks"])
+    states = {
+        task["name"]: task["state"] for task in json.loads(tenant.warrener("tasks", "list", "last", "--json"))["tasks"]
+    }
+    assert states == {"plant": "succeeded", "write": "succeeded", **dict.fromkeys(attacks, "failed")}
 
 
 @pytest.mark.rabbitmq
@@ -475,14 +464,14 @@ async def test_variables_and_secrets_reach_the_job_but_not_the_engine(worker):
     )
     assignment = worker.make_assignment(script, env=env, secrets={"KEY": "secret://key"})
     execution = asyncio.create_task(worker.executor.execute(assignment))
-    await wait_until(lambda: execution.done() or (worker.run_dir / "key").exists())
+    await wait_until(lambda: execution.done() or (worker.job_dir / "key").exists())
     clients = find_processes(f"warrener-{assignment.ref.file_name}")
     assert clients
     for pid in clients:
         text = clients[pid] + Path(f"/proc/{pid}/environ").read_text()
         assert canary not in text
         assert "/nowhere" not in text
-    (worker.run_dir / "go").touch()
+    (worker.job_dir / "go").touch()
     assert await execution == "/nowhere 100000"
     holders = [path for path in worker.site.root.rglob("*") if path.is_file() and canary.encode() in path.read_bytes()]
     assert [path.read_text() for path in holders] == [secret]
@@ -500,7 +489,7 @@ async def test_steps_keep_their_exit_codes_and_output(worker):
 async def test_checkpoint_signal_reaches_the_command(worker):
     script = """trap 'touch "$WARRENER_CHECKPOINT/saved"; exit' INT; while :; do sleep 0.1; done"""
     await worker.executor.execute(worker.make_assignment(script, checkpoint={"signal": "INT", "every": "2s"}))
-    assert list(worker.run_dir.rglob("saved"))
+    assert list(worker.site.runs_dir.rglob("saved"))
 
 
 @only_docker
@@ -510,11 +499,15 @@ async def test_only_an_exceeded_memory_limit_is_reported_as_such(worker):
         assert (await worker.expect_failure(assignment)).cause == cause
 
 
-@only_docker
-async def test_link_from_an_earlier_job_is_not_mounted(worker, tmp_path):
-    await worker.executor.execute(worker.make_assignment(f"ln -s {tmp_path} .checkpoints"))
-    failed = await worker.expect_failure(worker.make_assignment(attempt=2, checkpoint={}))
-    assert "leaves the run directory" in str(failed)
+async def test_job_in_the_workflows_directory_sees_linked_and_outer_inputs(worker, tmp_path):
+    for name in ("project/.warrener/key", "scratch/linked", "outer", "undeclared"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{name} ")
+    (tmp_path / "project/data").symlink_to(tmp_path / "scratch")
+    script = "cat data/linked ../outer >seen; cat .warrener/key ../un$(echo declared) >>seen || true"
+    body = {"directory": f"{tmp_path}/project", "workdir": "project", "inputs": ["data/linked", "../outer"]}
+    await worker.executor.execute(worker.make_assignment(script, **body))
+    assert (tmp_path / "project/seen").read_text() == "scratch/linked outer "
 
 
 @pytest.mark.parametrize("fault", ["cancel", "lease", "client", "runner and worker"])
@@ -524,7 +517,7 @@ async def test_container_does_not_outlive_its_attempt(worker, fault):
     if fault == "lease":
         assignment = worker.make_assignment(f"touch started; {sleep}", lease_s=6)
     execution = asyncio.create_task(worker.expect_failure(assignment))
-    await wait_until(lambda: execution.done() or (worker.run_dir / "started").exists())
+    await wait_until(lambda: execution.done() or (worker.job_dir / "started").exists())
     runner = int((worker.target.get_attempt_dir(assignment.ref) / "runner").read_text().split()[0])
     if fault == "cancel":
         await worker.target.kill(JobHandle(assignment.ref, ""), "cancelled")
@@ -546,7 +539,7 @@ async def test_container_does_not_outlive_its_attempt(worker, fault):
 async def test_killed_daemon_loses_the_attempt_and_the_next_one_waits_for_it(worker, docker):
     sleep = f"sleep 8{os.getpid()}"
     first = asyncio.create_task(worker.expect_failure(worker.make_assignment(f"touch started; {sleep}")))
-    await wait_until((worker.run_dir / "started").exists)
+    await wait_until((worker.job_dir / "started").exists)
     docker.kill()
     try:
         assert (await first).cause is FailureCause.LOST
@@ -563,10 +556,10 @@ async def test_killed_daemon_loses_the_attempt_and_the_next_one_waits_for_it(wor
 async def test_success_is_kept_although_the_client_never_delivers_it(worker):
     assignment = worker.make_assignment("touch started; until [ -e go ]; do sleep 0.1; done")
     execution = asyncio.create_task(worker.executor.execute(assignment))
-    await wait_until((worker.run_dir / "started").exists)
+    await wait_until((worker.job_dir / "started").exists)
     (client,) = find_processes(f"source={worker.site.outputs_dir}".replace('"', '""'))
     os.kill(client, signal.SIGSTOP)
-    (worker.run_dir / "go").touch()
+    (worker.job_dir / "go").touch()
     await wait_until(lambda: any(map(Path.read_text, Path(os.environ["TMPDIR"]).glob("*/*/.warrener-exit"))))
     os.kill(client, signal.SIGKILL)
     assert await execution == {"exit_code": 0}
@@ -580,23 +573,10 @@ async def test_removed_image_has_the_cause_that_fetches_it_again(worker):
 
 
 @only_docker
-@pytest.mark.parametrize("is_confined", [False, True])
-async def test_input_that_is_replaced_with_a_link_leaks_only_to_a_trusted_job(worker, busybox, is_confined):
+async def test_link_to_a_file_of_the_host_is_neither_collected_nor_logged(worker):
     worker.write_secret("key", "CANARY")
-    image = subprocess.check_output(["docker", "inspect", "--format={{.Id}}", busybox], text=True).strip()
-    executor = JobExecutor(worker.target, worker.secrets, site=worker.site, worker=worker.name)
-    worker.environment = create_image_environment(worker.site, "default", "docker", image=image)
-    worker.run_dir.mkdir(parents=True)
-    (worker.run_dir / "in").touch()
-    script = f"ln -s '{worker.secrets}/key' out; until [ -e go ]; do sleep 0.1; done"
-    assignment = worker.make_assignment(script, inputs=["in"], outputs=["out"])
-    assignment.dispatch = assignment.dispatch.model_copy(update={"is_confined": is_confined})
-    execution = asyncio.create_task(executor.execute(assignment))
-    job_dir = worker.site.work_dir / assignment.ref.file_name / "files"
-    await wait_until(lambda: execution.done() or (job_dir / "out").is_symlink())
-    (worker.run_dir / "in").unlink()  # Any other job of the run can do this.
-    (worker.run_dir / "in").symlink_to(worker.secrets / "key")
-    (job_dir / "go").touch()
-    with pytest.raises(TaskFailedError, match="link") if is_confined else nullcontext():
-        await execution
-    assert (worker.run_dir / "out").exists() != is_confined
+    link = f"ln -s '{worker.secrets}' dir"
+    failed = await worker.expect_failure(worker.make_assignment(link, outputs=["dir"]))
+    assert "is not among the job's files" in str(failed)
+    await worker.expect_failure(worker.make_assignment(f"{link}; false && true 2>dir/key", attempt=2))
+    assert "CANARY" not in str(worker.output)

@@ -213,8 +213,8 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
     fleet.start("job_submission@2")
     history = HistoryLog(tmp_path / "history.jsonl")
     script = SHELL_PREAMBLE + (
-        'if [ "$WARRENER_ATTEMPT" = 1 ]; then echo $$ >pid; sleep 300; fi; '
-        'if kill -0 "$(cat pid)"; then exit 9; fi'  # The first attempt must have been killed by now.
+        'if [ "$WARRENER_ATTEMPT" = 1 ]; then echo $$ >"$HISTORY.pid"; sleep 300; fi; '
+        'if kill -0 "$(cat "$HISTORY.pid")"; then exit 9; fi'  # The first attempt must have been killed by now.
     )
     task = {"shell": script, "env": {"HISTORY": str(history.path)}, "lease": "30s"}
     async with AsyncClient(testbed.settings.listen_url) as client:

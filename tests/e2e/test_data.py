@@ -186,7 +186,7 @@ def test_cached_job_runs_as_first_attempt_and_its_log_serves_later_hits(client: 
     assert [page.chunks[0].text for page in pages] == ["WARRENER_ATTEMPT=1\n"] * 2
 
 
-def test_job_cache_depends_on_input_and_output_files(terminal: Terminal, client: Client, tmp_path: Path) -> None:
+def test_cached_output_survives_an_overwrite(terminal: Terminal, client: Client, tmp_path: Path) -> None:
     for text, then in (("a", ""), ("a", ""), ("b", "&& echo spoilt > out"), ("b", "")):
         tasks = run_tasks(
             client,
@@ -201,5 +201,5 @@ def test_job_cache_depends_on_input_and_output_files(terminal: Terminal, client:
             uses={"needs": ["copies"], "shell": f"cmp in out {then}"},
         )
         assert tasks["uses"].state == "succeeded", tasks
-    assert (tmp_path / "log").read_text().split() == ["a", "b", "b"]
-    assert "4 lookups = 1 hits + 0 waited + 3 executed" in terminal.check_output("data", "cache")
+    assert (tmp_path / "log").read_text().split() == ["a", "b"]
+    assert "4 lookups = 2 hits + 0 waited + 2 executed" in terminal.check_output("data", "cache")

@@ -39,10 +39,10 @@ async def test_output_file_becomes_task_output(worker):
     assert await worker.executor.execute(worker.make_assignment('echo \'{"a": 1}\' > "$WARRENER_OUTPUT"')) == {"a": 1}
 
 
-async def test_job_runs_in_run_directory_with_its_inline_files(worker):
+async def test_job_runs_in_private_directory_with_its_inline_files(worker):
     done = await worker.executor.execute(worker.make_assignment("pwd; cat in/x", files={"in/x": "hello"}))
     assert done == {"exit_code": 0}
-    assert worker.output["stdout"] == f"{worker.run_dir}\nhello"
+    assert worker.output["stdout"] == f"{worker.job_dir}\nhello"
 
 
 async def test_failure_reports_exit_code_and_stderr(worker):
@@ -83,7 +83,7 @@ async def test_disk_request_limits_file_size(worker):
         worker.make_assignment("exec head -c 3000000 /dev/zero > file", resources={"disk": "2MB"})
     )
     assert "SIGXFSZ" in str(failed)
-    assert (worker.run_dir / "file").stat().st_size == 2_000_000
+    assert (worker.job_dir / "file").stat().st_size == 2_000_000
 
 
 async def test_progress_is_reported_with_secrets_masked(worker):
@@ -93,7 +93,7 @@ async def test_progress_is_reported_with_secrets_masked(worker):
     execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until(lambda: assignment.progress is not None)
     assert (assignment.progress.fraction, assignment.progress.message) == (0.4, "first")
-    (worker.run_dir / "go").touch()
+    (worker.job_dir / "go").touch()
     await execution
     assert assignment.progress.fraction == 0.75
     assert "sesame" not in assignment.progress.message
@@ -150,7 +150,7 @@ async def test_lease_extension_reaches_runner(worker):
     assignment.lease_until_s += 60
     await worker.executor.extend_lease(assignment)
     await wait_until(lambda: time.clock_gettime(time.CLOCK_BOOTTIME) > first + 0.2)
-    (worker.run_dir / "go").touch()
+    (worker.job_dir / "go").touch()
     assert await execution == {"exit_code": 0}
 
 
@@ -159,7 +159,7 @@ async def test_output_is_streamed_while_job_runs(worker):
         worker.executor.execute(worker.make_assignment(f"echo now; {WAIT_FOR_GO}; echo end"))
     )
     await wait_until(lambda: worker.output["stdout"] == "now\n")
-    (worker.run_dir / "go").touch()
+    (worker.job_dir / "go").touch()
     await execution
     assert worker.output["stdout"] == "now\nend\n"
 
@@ -282,7 +282,7 @@ class TestCancelled:
         assert left.lease_until_s == pytest.approx(assignment.lease_until_s, abs=0.01)
         left.log = next_instance.log
         joined = asyncio.create_task(next_instance.expect_failure(left))
-        (worker.run_dir / "go").touch()
+        (worker.job_dir / "go").touch()
         assert (await joined).exit_code == 6
         assert next_instance.output["stdout"] == "one\ntwo\n"
         await next_instance.executor.clean_up(left.ref)
@@ -292,11 +292,11 @@ class TestCancelled:
 class TestRecovered:
     async def test_recovery_does_not_overwrite_files_changed_by_job(self, worker):
         await worker.start_and_abandon(f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
-        await wait_until((worker.run_dir / "done").exists)
+        await wait_until((worker.job_dir / "done").exists)
         next_instance = worker.restart()
         (left,) = await next_instance.executor.recover()
         left.log = next_instance.log
-        (worker.run_dir / "go").touch()
+        (worker.job_dir / "go").touch()
         await next_instance.executor.execute(left)
         assert next_instance.output["stdout"] == "changed\n"
 

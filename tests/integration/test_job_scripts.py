@@ -81,17 +81,6 @@ async def test_parent_directories_of_outputs_are_created(worker):
         script(worker, text, outputs=["./mapped//deep/A.bam", "plots/*.png", "a/*/y", "whole"])
     )
     assert worker.output["stdout"].split() == ["./a", "./mapped", "./mapped/deep", "./plots"]
-    assert (worker.run_dir / "mapped/deep/A.bam").exists()
-
-
-async def test_output_directories_are_not_created_through_a_link(worker):
-    (worker.run_dir / "data").mkdir(parents=True)
-    (worker.run_dir / "link").symlink_to("data")
-    text = "ls data; rm link; mkdir -p link/new; touch link/new/x"
-    failure = await worker.expect_failure(
-        script(worker, f"{text}; exit 3", inputs=["data", "link"], outputs=["link/new/x"])
-    )
-    assert (failure.exit_code, worker.output["stdout"]) == (3, "")
 
 
 @pytest.mark.parametrize("name", ["KILL", "TERM"])

@@ -9,20 +9,22 @@ from typing import Any
 import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
-from warrener.core.errors import FailureCause, TaskFailedError
+from tests.support.run_files import read_outputs
+from warrener.core.errors import TaskFailedError
+from warrener.files import directory_store
+from warrener.messages.files import Layer
 from warrener.worker.executor import AssignedAttempt
-from warrener_services.job_submission import input_links
 
 LARGE = "L" * 1000
 
 
 class Project:
-    """A workflow's directory, and a worker that runs its jobs."""
+    """A workflow's directory, and a worker that runs its jobs. Each job depends on the earlier ones."""
 
     def __init__(self, root: Path) -> None:
         self.worker = JobExecutorHarness(root)
-        self.worker.run_dir.mkdir(parents=True)
-        self.path, self._attempt = root / "project", 0
+        self.path, self._attempt, self._layers = root / "project", 0, list[Layer]()
+        self.outputs: dict[str, str] = {}
         self.write("large.dat", LARGE).chmod(0o444)
         self.write("small.txt", "small")
 
@@ -34,17 +36,23 @@ class Project:
     def assign(self, script: str, **body: Any) -> AssignedAttempt:
         self._attempt += 1
         self.worker.output["stdout"] = ""
-        return self.worker.make_assignment(script, attempt=self._attempt, directory=str(self.path), **body)
+        assignment = self.worker.make_assignment(script, attempt=self._attempt, directory=str(self.path), **body)
+        assignment.dispatch = assignment.dispatch.model_copy(update={"layers": [*self._layers]})
+        return assignment
 
     async def run(self, script: str, **body: Any) -> str:
-        await self.worker.executor.execute(self.assign(script, **body))
+        await self.worker.executor.execute(assignment := self.assign(script, **body))
+        await self.worker.executor.clean_up(assignment.ref)
+        self.outputs = read_outputs(self.worker.site, assignment.files)
+        if assignment.files.outputs:
+            self._layers.append(Layer(task=100 + self._attempt, manifest=assignment.files.outputs))
         return self.worker.output["stdout"]
 
 
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
-    monkeypatch.setattr(input_links, "MIN_LINKED_BYTES", len(LARGE))
-    monkeypatch.setattr(input_links, "clone_file", lambda *_: False)  # Behave the same on XFS and Btrfs.
+    monkeypatch.setattr(directory_store, "MIN_LINKED_BYTES", len(LARGE))
+    monkeypatch.setattr(directory_store, "try_reflink", lambda *_: False)  # Behave the same on XFS and Btrfs.
     return Project(tmp_path)
 
 
@@ -54,74 +62,75 @@ async def test_inputs_come_from_both_directories_through_symlinks_and_from_outsi
     project.write("../ref/genome.fa", "g")
     absolute = project.write("../elsewhere/x", "x")
     (project.path / "data").symlink_to("../scratch")
-    (project.worker.run_dir / "data").mkdir()
-    (project.worker.run_dir / "data/b.csv").write_text("b")
+    await project.run("printf b >data/b.csv", outputs=["data/b.csv"])
     inputs = ["data/*.csv", "../ref/genome.fa", str(absolute.resolve())]
     await project.run(f"cat data/* ../ref/genome.fa {inputs[2]} > all", inputs=inputs, outputs=["all"])
-    assert (project.worker.run_dir / "all").read_text() == "abgx"
-
-
-async def test_large_input_is_linked_and_its_original_is_untouched(project: Project) -> None:
-    before = (project.path / "large.dat").stat()
-    (project.worker.run_dir / "made").write_text(LARGE)
-    await project.run("test -L large.dat && test -L made && test ! -L small.txt", inputs=["*.dat", "made", "*.txt"])
-    after = (project.path / "large.dat").stat()
-    assert (after.st_mode, after.st_nlink, after.st_ctime_ns) == (before.st_mode, 1, before.st_ctime_ns)
+    assert project.outputs == {"all": "abgx"}
 
 
 async def test_large_input_that_is_also_an_output_is_a_copy(project: Project) -> None:
     await project.run("printf x >> large.dat", inputs=["large.dat"], outputs=["large.dat"])
     assert (project.path / "large.dat").read_text() == LARGE
-    assert (project.worker.run_dir / "large.dat").read_text() == LARGE + "x"
+    assert project.outputs == {"large.dat": LARGE + "x"}
 
 
-@pytest.mark.parametrize("script", [
-    "ln -s data/big out", "mv data/big out", "cp -a data/big out", "ln -L data/big out", "ln -sr data/big out",
-    "ln -s data out", "cp -a data out", "mkdir out; ln -s ../data/big out/big",
+@pytest.mark.parametrize(("script", "name"), [
+    ("ln -s data/big out", "out"), ("mv data/big out", "out"), ("ln data/big out", "out"),
+    ("ln -s data out", "out/big"), ("mkdir out; ln -s ../data/big out/big", "out/big"),
 ])  # fmt: skip
-async def test_output_that_links_to_input_becomes_independent_file(project: Project, script: str) -> None:
+async def test_output_that_links_to_input_becomes_independent_file(project: Project, script: str, name: str) -> None:
     original = project.write("data/big", LARGE)
     original.chmod(0o444)
     await project.run(script, inputs=["data"], outputs=["out"])
-    out = project.worker.run_dir / "out"
-    file = out / "big" if out.is_dir() else out
-    assert not out.is_symlink()
-    assert not file.is_symlink()
-    assert file.read_text() == LARGE
-    assert not file.samefile(original)
-    assert original.stat().st_mode & 0o777 == 0o444
+    assert project.outputs == {name: LARGE}
+    assert (original.stat().st_nlink, original.stat().st_mode & 0o777) == (1, 0o444)
 
 
-async def test_output_that_links_to_undeclared_file_is_rejected(project: Project) -> None:
-    assignment = project.assign("ln -s /etc/passwd out", inputs=["small.txt"], outputs=["out"])
-    assert "out is a link to /etc/passwd" in str(await project.worker.expect_failure(assignment))
+@pytest.mark.parametrize("is_collected", [False, True])
+async def test_restarted_worker_reports_the_outputs(project: Project, is_collected: bool) -> None:
+    worker, script = project.worker, "until [ -e go ]; do sleep 0.02; done; echo x >>small.txt"
+    await worker.start_and_abandon(script, inputs=["small.txt"], outputs=["small.txt"], directory=str(project.path))
+    (worker.job_dir / "go").touch()
+    for _ in range(1 + is_collected):  # A worker may also stop between storing the outputs and reporting them.
+        worker = worker.restart()
+        (adopted,) = await worker.executor.recover()
+        await worker.executor.execute(adopted)
+    await worker.executor.clean_up(adopted.ref)
+    assert read_outputs(worker.site, adopted.files) == {"small.txt": "smallx\n"}
+    assert list(worker.site.work_dir.iterdir()) == []
 
 
-@pytest.mark.parametrize("exit_code", [0, 1])
-async def test_job_that_modifies_linked_input_fails_and_file_stays_unusable(project: Project, exit_code: int) -> None:
-    (project.worker.run_dir / "made").write_text(LARGE)
-    assignment = project.assign(f"echo x >> made; touch out; exit {exit_code}", inputs=["made"], outputs=["out"])
-    failed = await project.worker.expect_failure(assignment)
-    assert failed.cause is FailureCause.REJECTED
-    assert "the input made changed while the job ran" in str(failed)
-    assert not (project.worker.run_dir / "out").exists()
-    assert "modified the input made" in str(
-        await project.worker.expect_failure(project.assign("true", inputs=["made"]))
-    )
-    (project.worker.run_dir / "made").write_text("produced again")
-    await project.run("true", inputs=["made"])
-
-
-async def test_change_of_original_is_detected_after_worker_restart(project: Project) -> None:
-    go = project.path.parent / "go"
-    body: dict[str, Any] = {"inputs": ["small.txt"], "outputs": ["out"], "directory": str(project.path)}
-    await project.worker.start_and_abandon(f"until [ -e {go} ]; do sleep 0.02; done; touch out", **body)
-    project.write("small.txt", "edited")
-    go.touch()
+async def test_change_of_absolute_input_is_detected_after_worker_restart(project: Project) -> None:
+    original = project.write("../elsewhere/x", "x").resolve()
+    script, body = "until [ -e go ]; do sleep 0.02; done", {"inputs": [str(original)], "directory": str(project.path)}
+    await project.worker.start_and_abandon(script, **body)
+    original.write_text("edited")
+    (project.worker.job_dir / "go").touch()
     successor = project.worker.restart()
     (adopted,) = await successor.executor.recover()
-    assert "the input small.txt changed" in str(await successor.expect_failure(adopted))
-    assert not (project.worker.run_dir / "out").exists()
+    assert f"the input {original} changed" in str(await successor.expect_failure(adopted))
+
+
+@pytest.mark.parametrize("ending", ["exit 3", "kill -9 $$", "echo no-json > $WARRENER_OUTPUT", "rm also"])
+async def test_failed_attempt_has_no_outputs(project: Project, ending: str) -> None:
+    assignment = project.assign(f"echo x | tee done >also; {ending}", outputs=["done", "also"])
+    await project.worker.expect_failure(assignment)
+    await project.worker.executor.clean_up(assignment.ref)
+    assert read_outputs(project.worker.site, assignment.files) == {}
+    assert (assignment.partial_output_dir / "done").read_text() == "x\n"
+
+
+async def test_missing_input_fails_attempt_before_job_starts(project: Project) -> None:
+    failed = await project.worker.expect_failure(project.assign("true", inputs=["small.txt", "none"]))
+    assert "the job's input none is not an output of an upstream task" in str(failed)
+    assert not project.worker.site.attempts_dir.exists()
+
+
+async def test_link_to_a_source_directory_brings_only_the_inputs(project: Project) -> None:
+    project.write("data/a", "a")
+    project.write("data/.warrener/key", "secret")
+    await project.run(f"ln -s {project.path}/data out", inputs=["data"], outputs=["out"])
+    assert project.outputs == {"out/a": "a"}
 
 
 async def test_job_without_declared_files_gets_current_version_of_named_script(project: Project) -> None:
@@ -133,7 +142,7 @@ async def test_job_without_declared_files_gets_current_version_of_named_script(p
 
 
 async def test_file_that_a_job_has_written_wins_over_source_file(project: Project) -> None:
-    await project.run("sed -i s/small/changed/ small.txt")
+    await project.run("sed -i s/small/changed/ small.txt", inputs=["small.txt"], outputs=["small.txt"])
     assert await project.run("cat small.txt") == "changed"
     assert (project.path / "small.txt").read_text() == "small"
 
@@ -153,28 +162,17 @@ async def test_virtual_environment_of_project_is_used_in_place(project: Project,
 
 async def test_left_over_source_file_does_not_join_a_produced_directory(project: Project) -> None:
     project.write("parts/old.txt", "old")
-    (project.worker.run_dir / "parts").mkdir()
-    (project.worker.run_dir / "parts/new.txt").write_text("new")
+    await project.run("printf new >parts/new.txt", outputs=["parts/new.txt"])
     assert await project.run("cat parts/*.txt", inputs=["parts"], produced=["parts"]) == "new"
 
 
-@pytest.mark.parametrize("files", [{}, {"inputs": ["small.txt"]}])
-@pytest.mark.parametrize("script", [
-    "sort -o large.dat small.txt", "sort --output=large.dat small.txt", "cp small.txt large.dat",
-    "tee large.dat < small.txt", "cat small.txt > ./large.dat; cat large.dat", "sh write.sh",
-])  # fmt: skip
-async def test_command_that_writes_to_name_of_large_source_file_does_not_change_it(
-    project: Project, script: str, files: dict[str, Any]
-) -> None:
+@pytest.mark.parametrize("script", ["sort -o large.dat small.txt", "cp small.txt large.dat", "echo | tee large.dat"])
+async def test_command_that_writes_to_large_source_file_does_not_change_it(project: Project, script: str) -> None:
     (project.path / "large.dat").chmod(0o644)
-    project.write("write.sh", "cat small.txt > large.dat; cat large.dat")
-    await project.run("wc large.dat")  # This leaves a link in the run directory.
-    if files:  # What it wrote would be discarded with its private directory.
-        with pytest.raises(TaskFailedError, match=r"it wrote large\.dat in its private directory"):
-            await project.run(script, **files)
-    else:
+    with pytest.raises(TaskFailedError, match=r"the input large\.dat was modified .* set `workdir: project`"):
         await project.run(script)
     assert (project.path / "large.dat").read_text() == LARGE
+    assert await project.run("cat large.dat") == LARGE
 
 
 async def test_output_is_never_a_hard_link_to_another_file(project: Project) -> None:
@@ -182,11 +180,3 @@ async def test_output_is_never_a_hard_link_to_another_file(project: Project) -> 
     original.chmod(0o444)
     await project.run(f"ln {original} out", outputs=["out"])
     assert (original.stat().st_nlink, original.stat().st_mode & 0o777) == (1, 0o444)
-
-
-async def test_rerun_in_run_directory_does_not_see_deleted_source_file(project: Project) -> None:
-    project.write("notes/a.txt", "a")
-    deleted = project.write("notes/b.txt", "b")
-    assert await project.run("cat notes/*.txt") == "ab"
-    deleted.unlink()
-    assert await project.run("cat notes/*.txt") == "a"

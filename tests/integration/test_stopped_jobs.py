@@ -55,8 +55,8 @@ def cancel(assignment: AssignedAttempt, execution: asyncio.Task[Any]) -> None:
 
 @pytest.mark.parametrize("reason", ["cancelled", "revoked"])
 async def test_stop_keeps_result_of_job_that_finished_before_worker_restart(worker, reason):
-    directory = await worker.start_and_abandon(f"while [ ! -e {worker.directory}/go ]; do sleep 0.02; done; {SEVEN}")
-    (worker.directory / "go").touch()
+    directory = await worker.start_and_abandon(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
+    (worker.job_dir / "go").touch()
     await wait_until((directory / "exit.json").exists)
     next_instance = worker.restart()
     (left,) = await next_instance.executor.recover()
@@ -97,7 +97,7 @@ async def test_stop_cancels_recovered_unsubmitted_attempt_while_slurm_is_full(tm
     target = make_batch_target(tmp_path / "site", {}, runner=FullQueueRunner())
     worker = JobExecutorHarness(tmp_path, target=target)
     assignment = worker.make_assignment()
-    job = Job(["true"], worker.run_dir)
+    job = Job(["true"], worker.job_dir)
     target._starter.create_attempt_dir(
         target.get_attempt_dir(assignment.ref), job, worker.executor._encode_metadata(assignment)
     )

@@ -17,6 +17,7 @@ from warrener.environments.images import get_engine_marker
 from warrener.environments.lifecycle import get_project_marker
 from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
+from warrener.files.workspace import get_job_dir
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
@@ -90,6 +91,11 @@ class JobExecutorHarness:
 
     def list_processes(self, ref: AttemptRef) -> list[str]:
         return find_commands_with_env(str(self.site.outputs_dir / ref.file_name))
+
+    @property
+    def job_dir(self) -> Path:
+        """The private directory of the first attempt."""
+        return get_job_dir(self.site, self.make_assignment().ref, ())
 
     @property
     def run_dir(self) -> Path:

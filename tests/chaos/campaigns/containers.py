@@ -1,7 +1,7 @@
 """The `containers` campaign: jobs run in Docker behind SSH while the worker, the daemon and the connection are killed.
 
 There are ten jobs for each fault. A job may run again only if a killed daemon has taken its container down, and its
-attempts must never overlap. Containers cannot see the history, so the jobs write to a file in their run directory.
+attempts must never overlap. Containers cannot see the history, so the jobs write to their checkpoint directories.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The `kubernetes` campaign: Jobs run while the worker is killed, the API server restarts and Pods are evicted.
 
 There are ten Jobs for each fault. A task may run again only after its Pod was evicted, and its attempts must never
-overlap. Pods cannot see the history, so the jobs write to a file in their run directory, on the shared volume.
+overlap. Pods cannot see the history, so the jobs write to a file in the workflow's directory, on the shared volume.
 """
 
 from __future__ import annotations
