@@ -121,8 +121,6 @@ channels:
     messages:
       queue-request:
         $ref: '#/components/messages/queue-request'
-      run-completion-request:
-        $ref: '#/components/messages/run-completion-request'
     bindings:
       amqp:
         is: routingKey
@@ -180,8 +178,6 @@ channels:
         $ref: '#/components/messages/queues-declared'
       duplicate-worker:
         $ref: '#/components/messages/duplicate-worker'
-      run-completions:
-        $ref: '#/components/messages/run-completions'
       sensor-checks:
         $ref: '#/components/messages/sensor-checks'
     bindings:
@@ -512,7 +508,6 @@ operations:
     summary: 'Sent by: worker'
     messages:
     - $ref: '#/channels/worker-requests/messages/queue-request'
-    - $ref: '#/channels/worker-requests/messages/run-completion-request'
   send-worker-responses:
     action: send
     channel:
@@ -531,7 +526,6 @@ operations:
     - $ref: '#/channels/worker-inbox/messages/scheduler-reply'
     - $ref: '#/channels/worker-inbox/messages/queues-declared'
     - $ref: '#/channels/worker-inbox/messages/duplicate-worker'
-    - $ref: '#/channels/worker-inbox/messages/run-completions'
     - $ref: '#/channels/worker-inbox/messages/sensor-checks'
   send-gateway-requests:
     action: send
@@ -750,26 +744,6 @@ components:
       bindings:
         amqp:
           messageType: members/1
-          bindingVersion: 0.3.0
-    run-completion-request:
-      name: run-completion-request/1
-      summary: A request for the completion status of runs, sent by a worker that is cleaning up its site.
-      contentType: application/json
-      payload:
-        $ref: '#/components/schemas/RunCompletionRequest'
-      bindings:
-        amqp:
-          messageType: run-completion-request/1
-          bindingVersion: 0.3.0
-    run-completions:
-      name: run-completions/1
-      summary: The completion status of each requested run that is still in the database. It is signed like a dispatch.
-      contentType: application/json
-      payload:
-        $ref: '#/components/schemas/RunCompletionResponse'
-      bindings:
-        amqp:
-          messageType: run-completions/1
           bindingVersion: 0.3.0
     claims:
       name: claims/1
@@ -1537,6 +1511,45 @@ components:
       - seq
       title: ClaimRejection
       type: object
+    CleanupOrder:
+      description: 'What a worker may delete. The fields are those of `SiteCleanupPlan`, with the times of the gateway''s
+        clock.
+
+
+        The `layers` of the request are the manifests to keep. If one with `is_direct` is missing, no content is deleted.'
+      properties:
+        runs:
+          maxProperties: 20000
+          patternProperties:
+            ^[0-9a-hjkmnp-tv-z]{16}$:
+              enum:
+              - finished
+              - expired
+              - unknown
+              type: string
+          title: Runs
+          type: object
+        decided_s:
+          title: Decided S
+          type: number
+        spared_s:
+          title: Spared S
+          type: number
+        installation:
+          maxLength: 1000
+          title: Installation
+          type: string
+        is_dry_run:
+          title: Is Dry Run
+          type: boolean
+      required:
+      - runs
+      - decided_s
+      - spared_s
+      - installation
+      - is_dry_run
+      title: CleanupOrder
+      type: object
     DeletedQueueNotice:
       description: A worker's notice that a task queue was deleted from the broker, together with the dispatches waiting
         in it.
@@ -1921,6 +1934,25 @@ components:
       - cancelled
       title: FailureCause
       type: string
+    FreedSpace:
+      maxItems: 4
+      minItems: 4
+      prefixItems:
+      - maxLength: 1000
+        title: Place
+        type: string
+      - maxLength: 1000
+        title: Kind
+        type: string
+      - maximum: 4611686018427387904
+        minimum: 0
+        title: Items
+        type: integer
+      - maximum: 4611686018427387904
+        minimum: 0
+        title: Size Bytes
+        type: integer
+      type: array
     FullLogChunk:
       description: A chunk of stdout or stderr from a job's untruncated log.
       properties:
@@ -3276,129 +3308,6 @@ components:
             tasks: null
       title: ResourceUsage
       type: object
-    RunCompletionRequest:
-      description: 'A request for the completion status of runs, sent by a worker that is cleaning up its site.
-
-
-        The response is sent to the worker''s inbox.'
-      properties:
-        to:
-          default: ''
-          maxLength: 255
-          title: To
-          type: string
-        expires_at:
-          anyOf:
-          - format: date-time
-            type: string
-          - type: 'null'
-          default: null
-          title: Expires At
-        kid:
-          default: ''
-          pattern: ^[0-9a-f]{0,32}$
-          title: Kid
-          type: string
-        project:
-          default: default
-          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
-          title: Project
-          type: string
-        kind:
-          const: run-completion-request/1
-          default: run-completion-request/1
-          title: Kind
-          type: string
-        worker:
-          pattern: ^(?:[a-z0-9](?:[a-z0-9_-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
-          title: Worker
-          type: string
-        runs:
-          items:
-            pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-            type: string
-          maxItems: 1000
-          title: Runs
-          type: array
-        token:
-          pattern: ^[0-9a-z]{1,32}$
-          title: Token
-          type: string
-      required:
-      - kind
-      - runs
-      - token
-      - worker
-      title: RunCompletionRequest
-      type: object
-    RunCompletionResponse:
-      description: The completion status of each requested run that is still in the database. It is signed like a dispatch.
-      properties:
-        to:
-          default: ''
-          maxLength: 255
-          title: To
-          type: string
-        expires_at:
-          anyOf:
-          - format: date-time
-            type: string
-          - type: 'null'
-          default: null
-          title: Expires At
-        kid:
-          default: ''
-          pattern: ^[0-9a-f]{0,32}$
-          title: Kid
-          type: string
-        project:
-          default: default
-          pattern: ^[a-z0-9](?:[a-z0-9_-]{0,62}[a-z0-9])?$
-          title: Project
-          type: string
-        kind:
-          const: run-completions/1
-          default: run-completions/1
-          title: Kind
-          type: string
-        token:
-          pattern: ^[0-9a-z]{1,32}$
-          title: Token
-          type: string
-        completions:
-          items:
-            $ref: '#/components/schemas/RunCompletionStatus'
-          maxItems: 1000
-          title: Completions
-          type: array
-      required:
-      - kind
-      - token
-      title: RunCompletionResponse
-      type: object
-    RunCompletionStatus:
-      description: The completion status of one run.
-      properties:
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        finished_ago_s:
-          anyOf:
-          - maximum: 1000000000.0
-            minimum: 0
-            type: number
-          - type: 'null'
-          default: null
-          title: Finished Ago S
-        retriable:
-          default: false
-          title: Retriable
-          type: boolean
-      required:
-      - run
-      title: RunCompletionStatus
-      type: object
     RunFileRequest:
       description: 'A gateway''s request to a job worker. The response is published with the routing key `reply.<token>`.
 
@@ -3414,6 +3323,10 @@ components:
         - `glob` lists the items of a map.
 
         - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
+
+        - `survey` lists the runs that have directories at the worker''s site or on its job host.
+
+        - `clean` deletes what `cleanup` allows.
 
         - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.'
       properties:
@@ -3461,6 +3374,8 @@ components:
           - inputs
           - glob
           - deleted
+          - survey
+          - clean
           - remember
           title: Action
           type: string
@@ -3521,6 +3436,11 @@ components:
         code_address:
           anyOf:
           - $ref: '#/components/schemas/UploadDownloadLink'
+          - type: 'null'
+          default: null
+        cleanup:
+          anyOf:
+          - $ref: '#/components/schemas/CleanupOrder'
           - type: 'null'
           default: null
       required:
@@ -3641,6 +3561,37 @@ components:
           items:
             $ref: '#/components/schemas/ListedFile'
           title: Files
+          type: array
+        runs:
+          default: []
+          items:
+            pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          maxItems: 20000
+          title: Runs
+          type: array
+        freed:
+          default: []
+          items:
+            $ref: '#/components/schemas/FreedSpace'
+          maxItems: 100
+          title: Freed
+          type: array
+        warnings:
+          default: []
+          items:
+            maxLength: 1000
+            type: string
+          maxItems: 100
+          title: Warnings
+          type: array
+        problems:
+          default: []
+          items:
+            maxLength: 1000
+            type: string
+          maxItems: 100
+          title: Problems
           type: array
         tasks:
           default: []

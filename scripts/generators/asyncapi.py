@@ -18,8 +18,6 @@ from warrener.messages.base import MessageBody
 from warrener.messages.control import (
     AutoscalerStatus,
     MembershipUpdate,
-    RunCompletionRequest,
-    RunCompletionResponse,
     SchedulerDemand,
     SchedulerWakeupMessage,
 )
@@ -97,7 +95,7 @@ _ROUTES = (
         "requests",
         messages_topology.get_request_queue("{pool}"),
         "worker",
-        (QueueRequest, RunCompletionRequest),
+        (QueueRequest,),
         "A worker asks any one scheduler to declare its queues, or which runs have finished.",
     ),
     _Route(
@@ -115,7 +113,7 @@ _ROUTES = (
         "worker.{worker}",
         _INBOX,
         "scheduler",
-        (SchedulerReplyToWorker, QueuesDeclared, DuplicateWorkerNotice, RunCompletionResponse, SensorCheckRequest),
+        (SchedulerReplyToWorker, QueuesDeclared, DuplicateWorkerNotice, SensorCheckRequest),
         "Replies and requests from schedulers to one worker.",
     ),
     _Route(

@@ -242,18 +242,6 @@ def test_failed_run_can_be_retried(terminal: Terminal) -> None:
     assert terminal.run("status", run[0], "--watch").returncode == 1
 
 
-def test_clean_removes_only_directories_of_finished_runs(terminal: Terminal) -> None:
-    running = terminal.submit("slow.yaml")
-    over = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
-    assert over
-    done = terminal.run("admin", "clean", "--older-than", "0s", "--yes", "--json")
-    assert done.returncode == 0, done.stderr
-    names = {directory["name"] for directory in json.loads(done.stdout)["directories"] if directory["removed"]}
-    assert over[0] in names
-    assert running not in names
-    assert terminal.run("cancel", running).returncode == 0
-
-
 def test_running_run_can_be_followed_and_cancelled(terminal: Terminal) -> None:
     run = terminal.submit("slow.yaml")
     with terminal.start("logs", run, "nap", "--stdout", "--follow") as follow:

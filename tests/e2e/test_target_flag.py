@@ -332,7 +332,7 @@ def test_full_disk_is_explained_and_the_advice_frees_it(project: Project, reques
 
     def expect_advice(exit_code: int) -> None:
         output = project.run("warrener", "run", "w.yaml", "--target", "ssh://HPC", exit_code=exit_code)
-        assert re.search("No space left on device.*`warrener admin targets clean TARGET`", output)
+        assert re.search("No space left on device.*`warrener clean`", output)
 
     project.run("cp", "/dev/zero", disk / "other", exit_code=1)
     expect_advice(2)  # The helper cannot be installed.
@@ -340,7 +340,9 @@ def test_full_disk_is_explained_and_the_advice_frees_it(project: Project, reques
     expect_advice(1)  # The job fills the disk.
     project.run("cp", "/dev/zero", disk / "other", exit_code=1)
     expect_advice(2)  # The helper starts, but cannot write.
-    project.run("warrener", "admin", "targets", "clean", "ssh://HPC", "--older-than", "0s", "--yes")
+    project.write("w.yaml", tasks={"t": {"shell": "true"}})
+    project.run("warrener", "run", "w.yaml")  # The latest run keeps its files.
+    project.run("warrener", "clean", "--yes")
     assert shutil.disk_usage(disk).free > 4 * 2**20
 
 

@@ -9,6 +9,7 @@ import json
 import shutil
 import subprocess
 import tarfile
+import time
 import zipfile
 from collections.abc import AsyncIterator, Iterator
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -25,8 +26,8 @@ from tests.support.ssh import cut_connections, make_ssh_settings
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
-from warrener.fs.cleanup_policy import SiteCleanupPolicy, select_removals
-from warrener.messages.control import RunCompletionStatus
+from warrener.files.run_files import SiteFiles
+from warrener.maintenance.site_cleanup import SiteCleanupPlan
 from warrener.targets.provider import TargetProvider
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.targets import create_provider
@@ -246,16 +247,12 @@ async def test_interrupted_remote_build_is_stopped_and_never_used(remote: Any, t
 
 
 async def test_remote_environment_is_removed_only_after_its_runs_have_finished(remote: TargetProvider) -> None:
-    path, loop = Path((await build(remote))["path"]), asyncio.get_running_loop()
-    policy = SiteCleanupPolicy(older_than_s=0)
-    for ago_s in (None, 1000):
-        async with remote.open_cleaner(
-            lambda runs, ago_s=ago_s: {run: RunCompletionStatus(run=run, finished_ago_s=ago_s) for run in runs},
-            lambda query: asyncio.run_coroutine_threadsafe(query, loop).result(),
-        ) as cleaner:
-            removals = select_removals(await asyncio.to_thread(cleaner.scan, policy), policy, 0)
-            await asyncio.to_thread(cleaner.remove, removals)
-        assert path.exists() is (ago_s is None)
+    path = Path((await build(remote))["path"])
+    async with remote.open_job_host(await remote.create_target(), SiteFiles(remote.site)) as host:
+        (run,) = (await host.survey_site("default")).runs
+        for runs, is_kept in (({}, True), ({run: "finished"}, True), ({run: "expired"}, False)):
+            await host.clean_site(SiteCleanupPlan("default", runs, time.time(), time.time(), [], is_dry_run=False))
+            assert path.exists() is is_kept
     assert not (await build(remote))["reused"]
 
 

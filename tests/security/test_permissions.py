@@ -98,7 +98,7 @@ MATRIX = [
         *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert"),
     # These routes leave out the runs that they do not find.
     *expect("viewer object", "401 401 200 200 200 200 200 200 200 200 200",
-        ("POST ~/runs/completions", {"runs": ["$failed_run"]}), ("POST ~/runs/results", {"runs": ["$failed_run"]})),
+        ("POST ~/runs/results", {"runs": ["$failed_run"]})),
     *expect("submitter object", "401 401 404 404 404 403 403 403 202 202 202",
         "POST ~/runs/$new_run/cancel", "POST ~/runs/$new_cancelled_run/rerun",
         ("POST ~/runs/$new_run/check-inputs", {}), "POST ~/runs/$new_run/pause",
@@ -150,6 +150,7 @@ MATRIX = [
         "POST ~/schedules/nightly/resume", "DELETE ~/deployments/$new_schedule",
         "POST ~/schedule-labels/rare/pause", "POST ~/schedule-labels/rare/resume",
         ("POST ~/retractions", {"dataset": "$new_dataset"}), ("POST ~/cache/invalidations", {"workflow": "gate"}),
+        ("POST ~/cleanups", {"dry_run": True}),
         ("PUT ~/sources/$new_name", SOURCE), "DELETE ~/sources/$new_source",
         "POST ~/sources/nightly/pause", "POST ~/sources/nightly/resume",
         "POST ~/sources/nightly/replay", "POST ~/sources/nightly/discard",

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from datetime import timedelta
 from itertools import product
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from tests.integration.test_site_cleanup import store_with_runs
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from tests.support.worker_harness import (
     EPOCH,
@@ -31,8 +28,7 @@ from warrener.core.errors import ConflictError, FailureCause
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.pools import PoolDirectory, PoolRow
-from warrener.messages.base import MessageBody, decode, encode
-from warrener.messages.control import RunCompletionRequest, RunCompletionResponse
+from warrener.messages.base import MessageBody, encode
 from warrener.messages.heartbeats import QueueRequest
 from warrener.messages.reports import AttemptClaim, AttemptOutcome, FullLogPage, FullLogRequest, LogBatch, LogChunk
 from warrener.runtime.messaging import request_reply
@@ -153,31 +149,17 @@ def test_pool_gets_limited_number_of_queues_and_only_its_own(harness: SchedulerH
     broker = MemoryBroker()
 
     async def main() -> None:
-        handler = WorkerRequestHandler(broker, Mock(), SystemClock(), replace(harness.config, max_workers=0), Mock())
+        handler = WorkerRequestHandler(broker, SystemClock(), replace(harness.config, max_workers=0), Mock())
         senders = [("lab", "victim"), *(("lab", f"lab.w{n}") for n in range(20)), ("default", "honest")]
         for number, (pool, worker) in enumerate(senders):
             apps = [f"a{number}-{n}" for n in range(64)]
             request = QueueRequest(worker=worker, instance_id="b1", task_kind=TaskKind.CALL, apps=apps)
-            await handler.handle([wrap(request)], pool, PoolDirectory([LAB]))
+            await handler.handle([wrap(request)], pool)
 
     asyncio.run(main())
     names = broker.node._queues
     assert 0 < sum(name.endswith("@lab") for name in names) <= MAX_SHARED_QUEUES
     assert ("inbox.honest.b1" in names, "inbox.victim.b1" in names) == (True, False)
-
-
-async def test_runs_of_other_projects_appear_unfinished(harness: SchedulerHarness, tmp_path: Path) -> None:
-    store, runs = await store_with_runs(f"sqlite:///{tmp_path / 'store.db'}", {"succeeded": timedelta(days=1)})
-    broker = MemoryBroker()
-    handler = WorkerRequestHandler(broker, store, SystemClock(), harness.config, Mock())
-    for pool, worker, is_finished in (("lab", "lab.w1", False), ("default", "w1", True)):
-        inbox = await broker.subscribe([topology.get_inbox_queue(worker, "b1")], prefetch=1)
-        request = RunCompletionRequest(worker=worker, runs=runs, token="t")
-        await handler.handle([wrap(request)], pool, PoolDirectory([LAB]))
-        (reply,) = await inbox.receive(1)
-        (status,) = decode(reply.kind, reply.body, RunCompletionResponse).completions
-        assert (status.finished_ago_s is not None) == is_finished
-    await store.close()
 
 
 @virtual_time

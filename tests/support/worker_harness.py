@@ -23,7 +23,6 @@ from warrener.core.ids import AttemptRef, RunId, new_instance_id, new_run_id, ne
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
-from warrener.messages.control import RunCompletionRequest
 from warrener.messages.dispatches import (
     ClaimGrant,
     ClaimRejection,
@@ -158,8 +157,7 @@ class FakeScheduler:
         self.run: RunId = new_run_id(EPOCH, SHARD, self.rng)
         self._last_seq: int | None = None
         self.received: dict[type[MessageBody], asyncio.Queue[Any]] = {
-            kind: asyncio.Queue()
-            for kind in (ClaimBatch, ReportBatch, LogBatch, Heartbeat, QueueRequest, RunCompletionRequest)
+            kind: asyncio.Queue() for kind in (ClaimBatch, ReportBatch, LogBatch, Heartbeat, QueueRequest)
         }
         self.instance_id = self.previous = ""
         self.worker = "w1"

@@ -6,7 +6,8 @@ from typing import Literal
 
 from pydantic import Field
 
-from warrener.api.base import ResponseModel
+from warrener.api.base import RequestModel, ResponseModel
+from warrener.core.field_types import Seconds
 
 
 class DirectoryEntryView(ResponseModel):
@@ -60,3 +61,30 @@ class JsonTextPage(ResponseModel):
 
     text: str
     next: int | None = Field(default=None, description="The `start` of the next page, or null on the last page.")
+
+
+class CleanupRequest(RequestModel):
+    """A request to delete the files of a project's old runs."""
+
+    older_than_s: Seconds = Field(default=0, description="Runs that finished within this time keep their files too.")
+    dry_run: bool = Field(default=False, description="Whether to measure only.")
+    force: bool = Field(default=False, description="Whether to go on although a kept run has lost a manifest.")
+
+
+class FreedSpaceView(ResponseModel):
+    """The deleted items of one kind in one directory or bucket."""
+
+    place: str
+    kind: str
+    count: int
+    size_bytes: int
+
+
+class CleanupView(ResponseModel):
+    """What a cleanup has deleted, or would delete."""
+
+    kept_runs: int
+    cache_entries: int = Field(description="The number of cached results that are deleted with their files.")
+    items: list[FreedSpaceView]
+    warnings: list[str] = Field(description="Why files were kept that may be unused.")
+    errors: list[str] = Field(description="What could not be reached or deleted.")

@@ -40,7 +40,7 @@ DEFAULT_IN_FLIGHT = 1_000
 
 
 _HANDLED_BY_GATEWAY = re.compile(
-    r"/runs/(completions|results)|/dry-runs|/login-codes|/deployments(?!.*/(trigger|backfills)$).*|/apply"
+    r"/runs/results|/cleanups|/dry-runs|/login-codes|/deployments(?!.*/(trigger|backfills)$).*|/apply"
     r"|/(cache|me/|projects|tokens|uploads|users).*"
     + "".join(f"|/(?:{kind.path_pattern})" for kind in KINDS.values() if not kind.needs_scheduler)
 )

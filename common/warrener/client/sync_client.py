@@ -209,7 +209,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     drive = blocking(_CombinedClientApi.drive)
     check_inputs = blocking(_CombinedClientApi.check_inputs)
     throttle = blocking(_CombinedClientApi.throttle)
-    list_run_completions = blocking(_CombinedClientApi.list_run_completions)
+    clean = blocking(_CombinedClientApi.clean)
     list_dependencies = blocking(_CombinedClientApi.list_dependencies)
     explain_run = blocking(_CombinedClientApi.explain_run)
     list_tasks = blocking(_CombinedClientApi.list_tasks)

@@ -374,10 +374,10 @@ class SiteSettings(CommonSettings):
     longer period uses more disk space.
     """
     run_dir_retention: PositiveDuration | None = None
-    """How long a site keeps the directories of finished runs, and environments that no run uses any longer.
+    """How long finished runs keep their files, environments and uploads. Gateways apply this setting.
 
-    By default, they are kept for at least 30 days, and after that until the free disk space falls below 10% or 10 GB.
-    `warrener admin clean` removes them earlier. A longer period uses more disk space, but allows later reruns.
+    By default, they keep them while they are in the database, or until `warrener clean`. What that command keeps is
+    never deleted. A longer period uses more disk space, but allows later reruns and cache hits.
     """
 
     @property

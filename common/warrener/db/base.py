@@ -34,6 +34,7 @@ from warrener.db.queries.audit import AuditEventQueries
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
 from warrener.db.queries.events import EventQueries
+from warrener.db.queries.file_references import FileReferenceQueries
 from warrener.db.queries.limits import LimitQueries
 from warrener.db.queries.logs_and_messages import InboxOutboxQueries, LogAndDeadLetterQueries
 from warrener.db.queries.map_tasks import MapTaskQueries
@@ -66,6 +67,7 @@ class Transaction:
         self.pools = PoolQueries(connection)
         self.workers = WorkerQueries(connection)
         self.runs = RunQueries(connection)
+        self.file_references = FileReferenceQueries(connection)
         self.uploads = UploadQueries(connection)
         self.tasks = TaskQueries(connection)
         self.graphs = RunGraphQueries(connection)

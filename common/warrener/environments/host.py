@@ -26,8 +26,8 @@ _ADVICE = (
     (
         r"quota exceeded|no space left on device",
         (
-            "The disk or your quota is full. Free some space with `warrener admin clean` (over SSH: `warrener admin "
-            "targets clean`), empty the download caches in ~/.cache, or choose a target directory with more space."
+            "The disk or your quota is full. Free some space with `warrener clean`, empty the download "
+            "caches in ~/.cache, or choose a target directory with more space."
         ),
     ),
     (

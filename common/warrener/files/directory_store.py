@@ -16,6 +16,7 @@ import hashlib
 import os
 import secrets
 import stat
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -29,7 +30,7 @@ from warrener.fs.safe_io import open_regular_file
 MIN_LINKED_BYTES = 16 * 1024 * 1024
 """The size from which a job gets a hard link instead of a copy, unless the file system can clone files."""
 
-_INCOMING = "incoming"
+_RENEWAL_AGE_S = 1.0
 _MAX_SINGLE_SYNCS = 1_000
 
 
@@ -49,7 +50,7 @@ class DirectoryStore:
     """The contents of one project on one file system. All methods block on disk I/O, and may raise `OSError`."""
 
     def __init__(self, root: Path, digests: DigestCache) -> None:
-        self.root, self.digests = root, digests
+        self.root, self.digests, self.incoming_dir = root, digests, root / "incoming"
 
     def get_path(self, key: str) -> Path:
         """Return where the content with a key is kept. Raise `OSError` if the key is malformed."""
@@ -122,12 +123,17 @@ class DirectoryStore:
 
     def get_incoming_path(self, name: str) -> Path:
         """Return a path at which content can be assembled for `adopt`. The collector removes abandoned files there."""
-        (self.root / _INCOMING).mkdir(mode=0o700, parents=True, exist_ok=True)
-        return self.root / _INCOMING / name
+        self.incoming_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return self.incoming_dir / name
 
     def sync(self, keys: Iterable[str]) -> None:
-        """Flush contents to disk, so that they survive a power failure."""
+        """Flush contents to disk, so that they survive a power failure, and make the collector count them as new."""
         paths = {*map(self.get_path, keys)}
+        for path in paths:
+            with suppress(OSError):
+                if time.time() - (stats := path.lstat()).st_ctime > _RENEWAL_AGE_S:
+                    with open_regular_file(path) as file, self.digests.keep_digest(file.fileno()):
+                        os.fchmod(file.fileno(), stat.S_IMODE(stats.st_mode))
         if len(paths) > _MAX_SINGLE_SYNCS:
             os.sync()
             return

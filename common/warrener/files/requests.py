@@ -35,7 +35,7 @@ from warrener.messages.run_files import (
 )
 
 JobRequestHandler = Callable[[RunFileRequest], Awaitable[RunFileResponse]]
-"""Answers a request with the action `inputs`, `glob` or `deleted`, whose layers are complete."""
+"""Answers a request with the action `inputs`, `glob`, `deleted`, `survey` or `clean`, whose layers are complete."""
 
 REPLY_INTERVAL_S = 3.0
 """How long a request waits before the response says that the result is still pending."""
@@ -48,6 +48,7 @@ _LISTED_FILE_BYTES = 120
 _UNSUPPORTED_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters, and the surrogates that stand for the bytes of a name that is not UTF-8."""
 _LOST_MESSAGE = "it is no longer stored; to create it again, rerun its task"
+_CLEANED_MESSAGE = "the run's files are no longer stored, as after `warrener clean`; run the workflow again"
 
 
 class _Tree(NamedTuple):
@@ -146,7 +147,7 @@ class FileRequestHandler:
                 return await run_in_thread(self._update_view, request, tree.files, files)
             return await _read(tree, request.path, request.start, files)
         except MissingContentError:
-            return RunFileResponse(error="the run's files are no longer stored", is_unreachable=True)
+            return RunFileResponse(error=_CLEANED_MESSAGE, is_unreachable=True)
         except (OSError, TaskFailedError) as error:
             return RunFileResponse(error=_make_printable(str(error)), is_unreachable=True)
 

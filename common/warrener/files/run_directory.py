@@ -23,9 +23,11 @@ from warrener.fs.threads import raise_if_cancelled
 
 CHECKPOINTS_DIR = ".checkpoints"
 """The directory in a run directory that has the checkpoints of jobs. It is not a part of the view."""
-_BACKUPS_DIR = ".backups"
+STAGING_DIR = ".staging"
+"""The directory in a run directory that has the unfinished transfers of stage tasks."""
+BACKUPS_DIR = ".backups"
 """Receives the files that people have written into a run directory."""
-_RESERVED_NAMES = (CHECKPOINTS_DIR, _BACKUPS_DIR)
+_RESERVED_NAMES = (CHECKPOINTS_DIR, BACKUPS_DIR)
 
 
 def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore) -> list[Entry]:
@@ -59,7 +61,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
 
 def _remove_outdated(directory: Path, entries: dict[str, Entry], store: DirectoryStore) -> Iterator[str]:
     """Remove what differs from the entries, and yield the paths that stay."""
-    pending, outdated, backup_dir = [""], list[Path](), directory / _BACKUPS_DIR / secrets.token_hex(4)
+    pending, outdated, backup_dir = [""], list[Path](), directory / BACKUPS_DIR / secrets.token_hex(4)
     while pending:
         prefix = pending.pop()
         for path in [path for path in (directory / prefix).iterdir() if prefix or path.name not in _RESERVED_NAMES]:

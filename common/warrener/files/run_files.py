@@ -107,6 +107,7 @@ class SiteFiles:
         storage: Where runs keep their files, unless that is the site's directory.
         other_sites: The sites whose runs may have jobs on this worker.
         gateway: The URL from which uploaded files are downloaded.
+        owner: Identifies the installation among those that share a directory. See `site_cleanup`.
     """
 
     def __init__(
@@ -116,9 +117,11 @@ class SiteFiles:
         storage: Storage | None = None,
         other_sites: OtherSites | None = None,
         gateway: str = "",
+        *,
+        owner: str = "",
     ) -> None:
         self.site, self._open_store, self.storage = site, open_store, storage
-        self.other_sites, self.gateway = other_sites, gateway
+        self.other_sites, self.gateway, self.owner = other_sites, gateway, owner
         self.uploads = LRUCache[tuple[str, str], tuple[Manifest, list[Entry]]](_MAX_CACHED_UPLOADS)
         """The source files of recent uploads, and the scripts among them, by project and digest."""
         self.manifests: dict[tuple[str, str], Manifest] = {}

@@ -198,7 +198,7 @@ def place_files(entries: Iterable[Entry], directory: Path, store: DirectoryStore
         else:
             copy.replace(path)
     with suppress(OSError):
-        os.utime(directory)  # Site cleanup deletes the directories that have not been used for a long time.
+        os.utime(directory)  # The collector spares the directories that have just been used.
     return lacking
 
 

@@ -4,8 +4,6 @@ site_layout.py      the directory layout of a site
 safe_io.py          reading and writing files whose path may lead to a FIFO, a symlink or a device
 confined_reader.py  reading workflow files that refer to each other, without leaving one directory
 tree_removal.py     measuring and removing directory trees whose content is controlled by jobs
-cleanup_policy.py   the rules that select what a site cleanup removes
-cache_eviction.py   eviction for content-addressed file caches
 secrets.py          reading secrets from files
 threads.py          running blocking file operations in threads, safely under cancellation
 """

@@ -1,6 +1,6 @@
 """The directory layout of a site. A site is a group of hosts that share a file system.
 
-<root>/runs/<run>/                    the run directory, with staged files and results; jobs run here
+<root>/runs/<run>/                    the run directory, which shows the run's files to people
 <root>/runs/<project>/<run>/          the run directory in projects other than `default`
 <root>/store/<project>/               the contents of files, by digest; see `warrener.files`
 <root>/code/<project>/<digest>/       the Python modules and scripts of an upload
@@ -11,29 +11,24 @@
 <root>/failover/<worker>/             the failover record of the active worker; batch jobs check it
 <root>/out/<run>-<n>-<attempt>/       where a job may write its result
 <root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
-<root>/replaced/<run>/<n>/            inputs that a job overwrote with outputs, kept for its next attempt
-<root>/replaced/<run>/<n>-<attempt>.cached  the digests of the outputs that an attempt cached or restored
 <root>/failed/<run>/<n>/              the files that a task's last attempt wrote, if it failed
 <root>/digests/<inode>-<size>         the remembered digest of a large file
 <root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
-<root>/inputs/<sha256>.<project>      the cache of staged files, shared between the runs of a project
-<root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
+<root>/inputs/<sha256>.<project>      a symlink to a stored download; workers advertise these digests
 <root>/remote/<store>/                the requests for the files on a job host; see `warrener.files.relay`
-<root>/remote-runs/<target>           the runs on a target or in storage that cleanup has recognized as its own
+<root>/owners/<id>                    the installations that keep files here; see `warrener.maintenance.site_cleanup`
 <root>/site-id                        a unique ID of this directory, independent of the site's name
 <root>/spool/<worker>/                reports that have not been acknowledged yet
 """
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, RunId, WorkerName
 
 SITE_ID_FILE = "site-id"
-REPLACED_DIR_NAME = "replaced"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,10 +76,6 @@ class SiteLayout:
         return self.root / "work"
 
     @property
-    def replaced_dir(self) -> Path:
-        return self.root / REPLACED_DIR_NAME
-
-    @property
     def failed_dir(self) -> Path:
         return self.root / "failed"
 
@@ -92,21 +83,8 @@ class SiteLayout:
         return self.failed_dir / ref.run / str(ref.n)
 
     @property
-    def remote_runs_dir(self) -> Path:
-        return self.root / "remote-runs"
-
-    @property
-    def removed_runs_dir(self) -> Path:
-        return self.root / "removed"
-
-    def get_removal_hint(self, run: RunId) -> str:
-        """Return a hint to add to a task's error if cleanup has removed the run's files, or else an empty string."""
-        if not os.path.lexists(self.removed_runs_dir / run):
-            return ""
-        return (
-            "this run's files at the site were cleaned up after the run had finished, "
-            "and its environments may be gone too; if the task needs them, submit a new run"
-        )
+    def owners_dir(self) -> Path:
+        return self.root / "owners"
 
     @property
     def input_cache_dir(self) -> Path:

@@ -1,6 +1,6 @@
 """Archiving and cleanup, which keep an installation small without losing important data.
 
 archive.py       writes finished runs to compressed files
-site_cleanup.py  removes a site's old directories by age, size and free space
-run_status.py    looks up which runs have finished, for site cleanup
+collector.py     deletes the stored contents that no kept run uses
+site_cleanup.py  deletes the directories and environments of old runs at a site
 """

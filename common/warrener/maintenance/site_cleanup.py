@@ -1,378 +1,214 @@
-"""Removes the run directories, environments and cached input files that a site no longer needs.
+"""Deletes what runs have left in a site's directory besides stored contents. This module also runs on SSH hosts.
 
-A cleanup scans the site, looks up which runs have finished, selects candidates by a `SiteCleanupPolicy`, and removes
-them. The candidate that has been idle the longest is removed first. Anything that is still in use is never removed.
+Several installations may use one directory, and each knows only its own runs. They therefore register in `owners/`. In
+a directory that has another owner, only the directories of known runs are deleted. All functions block on disk I/O.
 """
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
-from itertools import islice
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Literal, NamedTuple
 
-from warrener.core.ids import NAME_REGEX, RunId, is_project_name
+from warrener.core.ids import RunId
 from warrener.environments.images import release_image
 from warrener.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
-from warrener.fs.cache_eviction import is_in_use
-from warrener.fs.cleanup_policy import (
-    CleanupCandidate,
-    CleanupResult,
-    RunStatusLike,
-    RunStatusLookup,
-    SelectedRemoval,
-    SiteCleanupPolicy,
-)
-from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_for_append
+from warrener.files.manifest import Manifest
+from warrener.files.run_directory import BACKUPS_DIR, CHECKPOINTS_DIR, STAGING_DIR, update_run_directory
+from warrener.files.workspace import open_store
+from warrener.fs.safe_io import get_filesystem_time_s, open_directory, read_regular_file
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.tree_removal import DiskUsage, FileCallback, empty_trash, measure_disk_usage, move_to_trash
+from warrener.fs.threads import raise_if_cancelled
+from warrener.fs.tree_removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
 from warrener.targets.attempt_dir import is_running
 
-_RUN_PATTERN: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})")
-_PROJECT_PATTERN: Final = re.compile(f"({NAME_REGEX})")
-_ATTEMPT_PATTERN: Final = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})-\d{1,9}-\d{1,9}")
-_ENVIRONMENT_PATTERN: Final = re.compile(r"([0-9a-f]{32})")
-_INPUT_PATTERN: Final = re.compile(rf"((?:url-)?[0-9a-f]{{64}}(?:\.{NAME_REGEX})?|\.[0-9a-f]{{16}}\.part)")
+RunVerdict = Literal["finished", "expired", "unknown"]
+"""Whether a finished run is kept, is not kept, or is not in the database."""
 
-DirectoryEntry = tuple[Path, str]
-"""A directory, and the name of an entry in it."""
-
-
-@dataclass(frozen=True, slots=True)
-class EnvironmentUsage:
-    """An environment and the runs that use it, each with the time of its last use."""
-
-    directory: Path
-    uses: Mapping[RunId, float]
-    markers: Mapping[str, float]
-    """All usage markers found on disk, including those whose name is not a run ID."""
-
-    @property
-    def entries(self) -> list[DirectoryEntry]:
-        return [
-            (self.directory.parent, self.directory.name),
-            (self.directory.parent, get_uses_dir(self.directory).name),
-        ]
+_RUN_PATTERN = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})(?:-\d{1,9}-\d{1,9})?")
+_ENVIRONMENT_PATTERN, _CODE_PATTERN = re.compile(r"[0-9a-f]{32}"), re.compile(r"[0-9a-f]{64}")
+_UNRECORDED_USE_S = 7 * 86_400.0
+"""How long an environment counts as used after its usage markers have disappeared."""
+_UNUSED_DIGEST_S = 90 * 86_400.0
 
 
-def list_run_entries(site: SiteLayout) -> dict[RunId, list[DirectoryEntry]]:
-    """Return the directory entries that belong to each run at a site."""
-    found: dict[RunId, list[DirectoryEntry]] = {}
-    directories = [
-        (directory, _RUN_PATTERN) for directory in (*list_project_dirs(site), site.replaced_dir, site.failed_dir)
-    ]
-    directories += [(directory, _ATTEMPT_PATTERN) for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
-    for directory, pattern in directories:
-        for run, name in _iter_matching_names(directory, pattern):
-            found.setdefault(RunId(run), []).append((directory, name))
-    return found
+class SiteSurvey(NamedTuple):
+    """The runs that have left something at a site, its other owners, and the Unix time of its file system."""
+
+    runs: list[str]
+    other_owners: list[str]
+    time_s: float
 
 
-def list_project_dirs(site: SiteLayout) -> list[Path]:
-    """Return the directories that contain run directories, one per project."""
-    named = sorted(name for _, name in _iter_matching_names(site.runs_dir, _PROJECT_PATTERN) if is_project_name(name))
-    return [site.runs_dir, *(site.runs_dir / name for name in named if _is_readable_directory(site.runs_dir / name))]
+class SiteCleanupPlan(NamedTuple):
+    """What to delete at a site. The times are those of its file system.
 
-
-def _is_readable_directory(directory: Path) -> bool:
-    """Return whether a path is a readable directory. Jobs may have created other files next to the runs."""
-    try:
-        with open_directory(directory):
-            return True
-    except OSError:
-        return False
-
-
-def list_environments(site: SiteLayout) -> list[EnvironmentUsage]:
-    """Return the environments at a site, with their usage."""
-    return [
-        _load_environment_usage(site.environments_dir / name)
-        for _, name in _iter_matching_names(site.environments_dir, _ENVIRONMENT_PATTERN)
-    ]
-
-
-def list_cached_inputs(site: SiteLayout) -> list[str]:
-    """Return the names of the files in the input cache, including incomplete downloads."""
-    return [name for _, name in _iter_matching_names(site.input_cache_dir, _INPUT_PATTERN)]
-
-
-def _load_environment_usage(directory: Path) -> EnvironmentUsage:
-    markers = list_uses(directory)
-    if not markers:
-        with suppress(OSError):
-            record_use(directory, UNKNOWN_RUN)
-            markers = list_uses(directory)
-    uses = {RunId(name): at for name, at in markers.items() if _RUN_PATTERN.fullmatch(name)}
-    return EnvironmentUsage(directory, uses, markers)
-
-
-def _iter_matching_names(directory: Path, pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
-    """Yield the pattern's first group and the full name for each directory entry whose name matches the pattern."""
-    with suppress(FileNotFoundError), open_directory(directory) as dir_fd, os.scandir(dir_fd) as entries:
-        for entry in entries:
-            if match := pattern.fullmatch(entry.name):
-                yield match[1], entry.name
-
-
-_STATUS_BATCH_SIZE = 500
-REMOVAL_BATCH_SIZE = 50
-_UNKNOWN_RUN_RETENTION_S = 7 * 86_400.0
-"""How long to keep an item whose run is unknown, because it belongs to another database or its use was not recorded."""
-_REMOVAL_MARKER_RETENTION_S = 90 * 86_400.0
-"""How long a site keeps the marker that records the removal of a run's files, and an unused file digest."""
-
-
-class CleanupStoppedError(Exception):
-    """Raised by the `on_file` callback to abort a cleanup. The next cleanup finishes the work."""
-
-
-class LocalSiteCleaner:
-    """The `Cleaner` for a site on this host. The methods block on disk I/O, and call `on_file` before each file."""
-
-    def __init__(
-        self, site: SiteLayout, get_statuses: RunStatusLookup, *, on_file: FileCallback = lambda: None
-    ) -> None:
-        self._site, self._get_statuses, self._on_file = site, get_statuses, on_file
-        self._entries: dict[str, list[DirectoryEntry]] = {}
-        self._environments: dict[str, EnvironmentUsage] = {}
-        self._stale_markers: list[DirectoryEntry] = []
-        self._known_runs: set[RunId] = set()
-        self._scanned_at_s = 0.0
-        """The start time of the last scan, according to the file system's clock."""
-        self.has_only_unknown_runs = False
-
-    def get_free_bytes(self) -> int:
-        """Return the free bytes on the site's disk. Raise `OSError` if the site's directory is missing."""
-        disk = os.statvfs(self._site.root)
-        return disk.f_bavail * disk.f_frsize
-
-    def get_disk_bytes(self) -> int:
-        """Return the size of the site's disk in bytes. Raise `OSError` if the site's directory is missing."""
-        disk = os.statvfs(self._site.root)
-        return disk.f_blocks * disk.f_frsize
-
-    def scan(self, retention: SiteCleanupPolicy) -> Sequence[CleanupCandidate]:
-        """Return the site's cleanup candidates.
-
-        Items that the policy cannot remove are measured only if their size matters to the policy.
-        """
-        self._scanned_at_s, min_age_s = get_filesystem_time_s(self._site.root), _get_min_age_s(retention)
-        run_entries, environments = list_run_entries(self._site), list_environments(self._site)
-        runs = {*run_entries, *(run for item in environments for run in item.uses)} - {UNKNOWN_RUN}
-        statuses = fetch_run_statuses(self._get_statuses, runs)
-        self._known_runs = set(statuses)
-        self.has_only_unknown_runs = bool(runs) and not statuses
-        if self.has_only_unknown_runs:
-            return []
-        found = [self._scan_run(run, entries, statuses, min_age_s) for run, entries in run_entries.items()]
-        found += [self._scan_environment(item, statuses, min_age_s) for item in environments]
-        return [item for item in found if item is not None] + [
-            self._scan_input(name) for name in list_cached_inputs(self._site)
-        ]
-
-    def remove(self, removals: Sequence[SelectedRemoval]) -> CleanupResult:
-        """Remove these items unless they are needed again, and finish any removals that earlier cleanups left."""
-        result = CleanupResult()
-        self._empty_trash(result)
-        rest = iter(removals)
-        while batch := list(islice(rest, REMOVAL_BATCH_SIZE)):
-            runs = {RunId(removal.candidate.name) for removal in batch if removal.candidate.kind == "run"}
-            uses = {
-                run
-                for removal in batch
-                if removal.candidate.kind == "environment"
-                for run in self._environments[removal.candidate.name].uses
-            }
-            statuses = fetch_run_statuses(self._get_statuses, runs | uses)
-            for removal in batch:
-                try:
-                    if self._trash_if_unused(removal.candidate, statuses):
-                        result.removed.append(removal)
-                except OSError as error:
-                    result.errors.append(
-                        f"{removal.candidate.kind} {removal.candidate.name}: {error.strerror or error}"
-                    )
-            self._empty_trash(result)
-        self._delete_stale_markers()
-        return result
-
-    # Scanning
-
-    def _scan_run(
-        self,
-        run: RunId,
-        entries: list[DirectoryEntry],
-        statuses: Mapping[RunId, RunStatusLike],
-        min_age_s: float | None,
-    ) -> CleanupCandidate | None:
-        """Measure the size of a run's directories and how long they have been unused.
-
-        They count as unused since the run ended or its files last changed. The result is `None` if they are not yet
-        `min_age_s` old.
-        """
-        status = statuses.get(run)
-        over_s = float("inf") if status is None else status.finished_ago_s
-        if min_age_s is not None and (over_s is None or over_s < min_age_s):
-            return None
-        self._entries[run] = entries
-        usage = self._measure(entries)
-        unneeded_s = None if over_s is None else max(0.0, min(over_s, self._scanned_at_s - usage.changed_at_s))
-        if status is None and unneeded_s is not None:
-            unneeded_s = apply_unknown_run_delay(unneeded_s) if usage.files else None
-        return CleanupCandidate(
-            "run", run, usage.size_bytes, unneeded_s, retriable=status is not None and status.retriable
-        )
-
-    def _scan_environment(
-        self, used: EnvironmentUsage, statuses: Mapping[RunId, RunStatusLike], min_age_s: float | None
-    ) -> CleanupCandidate | None:
-        """Measure the size of an environment and the time since the last run that used it ended.
-
-        The result is `None` if it has not yet been unused for `min_age_s`.
-        """
-        since: dict[RunId, float | None] = {
-            run: statuses[run].finished_ago_s if run in statuses else apply_unknown_run_delay(self._scanned_at_s - at)
-            for run, at in used.uses.items()
-        }
-        finished = {run: over_s for run, over_s in since.items() if over_s is not None}
-        last_s = min(finished.values(), default=None)
-        unneeded_s = last_s if len(finished) == len(since) else None
-        retriable = {run for run in finished if run in statuses and statuses[run].retriable}
-        last = min(finished, key=lambda run: finished[run], default=None)
-        self._stale_markers += [(get_uses_dir(used.directory), run) for run in finished.keys() - retriable - {last}]
-        if min_age_s is not None and (unneeded_s is None or unneeded_s < min_age_s):
-            return None
-        name = used.directory.name
-        self._environments[name], self._entries[name] = used, used.entries
-        return CleanupCandidate(
-            "environment", name, self._measure(used.entries).size_bytes, unneeded_s, retriable=bool(retriable)
-        )
-
-    def _scan_input(self, name: str) -> CleanupCandidate:
-        """Measure the size of a cached input file and the time since its last use."""
-        self._entries[name] = [(self._site.input_cache_dir, name)]
-        usage = self._measure(self._entries[name])
-        unneeded_s = None if self._is_in_use(name) else max(0.0, self._scanned_at_s - usage.changed_at_s)
-        return CleanupCandidate("input", name, usage.size_bytes, unneeded_s)
-
-    def _is_in_use(self, name: str) -> bool:
-        try:
-            return is_in_use(name, (self._site.input_cache_dir / name).lstat(), self._scanned_at_s)
-        except OSError:
-            return False
-
-    def _measure(self, entries: Sequence[DirectoryEntry]) -> DiskUsage:
-        usage = DiskUsage()
-        for directory, name in entries:
-            measure_disk_usage(directory, name, usage, self._on_file)
-        return usage
-
-    # Removal
-
-    def _trash_if_unused(self, candidate: CleanupCandidate, statuses: Mapping[RunId, RunStatusLike]) -> bool:
-        """Move an item to the trash unless it is needed again. Raise `OSError` if it cannot be moved."""
-        if candidate.kind == "input":
-            return not self._is_in_use(candidate.name) and self._trash_entries(candidate.name)
-        if candidate.kind == "environment":
-            used = self._environments[candidate.name]
-            if any(self._is_still_needed(run, statuses, candidate) for run in used.uses):
-                return False
-            self._write_removal_markers({run for run in used.uses if run in statuses and statuses[run].retriable})
-            with lock_if_unused(used.directory, used.markers) as free:
-                return free and release_image(used.directory) and self._trash_entries(candidate.name)
-        if self._is_still_needed(RunId(candidate.name), statuses, candidate) or self._has_running_job(candidate.name):
-            return False
-        if candidate.retriable:
-            self._write_removal_markers([RunId(candidate.name)])
-        return self._trash_entries(candidate.name)
-
-    def _has_running_job(self, run: str) -> bool:
-        """Return whether one of a run's jobs is still running here. A job can outlive its run."""
-        return any(
-            is_running(directory / name)
-            for directory, name in self._entries[run]
-            if directory == self._site.attempts_dir
-        )
-
-    def _is_still_needed(
-        self, run: RunId, statuses: Mapping[RunId, RunStatusLike], candidate: CleanupCandidate
-    ) -> bool:
-        """Return whether a run is unfinished, finished after the scan, or has left the database since the scan."""
-        status = statuses.get(run)
-        if status is None:
-            return run in self._known_runs
-        return status.finished_ago_s is None or status.finished_ago_s < (candidate.idle_s or 0.0)
-
-    def _write_removal_markers(self, runs: Collection[RunId]) -> None:
-        """Record the removal for runs that can be retried, so that a task can explain why its files are missing."""
-        if runs:
-            self._site.removed_runs_dir.mkdir(exist_ok=True)
-            with open_directory(self._site.removed_runs_dir) as removed:
-                for run in runs:
-                    os.close(open_for_append(run, dir_fd=removed))
-
-    def _trash_entries(self, name: str) -> bool:
-        return sum(move_to_trash(directory, entry_name) for directory, entry_name in self._entries[name]) > 0
-
-    def _empty_trash(self, result: CleanupResult) -> None:
-        site = self._site
-        directories = (
-            site.environments_dir,
-            site.attempts_dir,
-            site.outputs_dir,
-            site.input_cache_dir,
-            site.work_dir,
-            site.replaced_dir,
-            site.failed_dir,
-        )
-        for directory in (*list_project_dirs(site), *directories):
-            try:
-                failures = empty_trash(directory, self._on_file)
-            except OSError as error:
-                failures, message = 1, f"{directory}: {error.strerror or error}"
-            else:
-                message = (
-                    f"{directory}/.trash-*: an entry belongs to another user or is a mount point; remove it as root"
-                )
-            if failures and message not in result.errors:
-                result.errors.append(message)
-
-    def _delete_stale_markers(self) -> None:
-        """Delete outdated environment usage markers, removal markers and file digests."""
-        for directory, name in self._stale_markers:
-            with suppress(OSError), open_directory(directory) as uses:
-                os.unlink(name, dir_fd=uses)
-        for directory in (self._site.removed_runs_dir, self._site.digests_dir):
-            with suppress(OSError), open_directory(directory) as dir_fd, os.scandir(dir_fd) as markers:
-                for marker in markers:
-                    if self._scanned_at_s - marker.stat(follow_symlinks=False).st_mtime > _REMOVAL_MARKER_RETENTION_S:
-                        os.unlink(marker.name, dir_fd=dir_fd)
-
-
-def fetch_run_statuses(get_statuses: RunStatusLookup, runs: Collection[RunId]) -> dict[RunId, RunStatusLike]:
-    """Look up the completion status of any number of runs, in batches."""
-    rest = iter(sorted(runs))
-    found: dict[RunId, RunStatusLike] = {}
-    while batch := list(islice(rest, _STATUS_BATCH_SIZE)):
-        found.update(get_statuses(batch))
-    return found
-
-
-def _get_min_age_s(retention: SiteCleanupPolicy) -> float | None:
-    """Return the shortest idle time at which the policy can remove an item, so that newer ones need not be measured.
-
-    The result is `None` if the policy limits the total size, because every item must then be measured.
+    Attributes:
+        project: The project whose files are deleted.
+        runs: The verdicts on finished runs. Nothing of any other run is deleted.
+        decided_s: When those were made. A run whose directories have changed since then has been restarted.
+        spared_s: The time from which incomplete contents and unpacked code are spared.
+        code: The digests of the uploads whose unpacked code is kept.
+        is_dry_run: Whether to measure only.
     """
-    if retention.max_bytes is not None:
-        return None
-    ages = [retention.older_than_s, None if retention.free_bytes is None else retention.min_age_s]
-    return min((age for age in ages if age is not None), default=float("inf"))
+
+    project: str
+    runs: Mapping[str, RunVerdict]
+    decided_s: float
+    spared_s: float
+    code: Collection[str]
+    is_dry_run: bool
 
 
-def apply_unknown_run_delay(unneeded_s: float) -> float | None:
-    """Return the idle time of files whose run is not in the database, or `None` to keep them if it is under a week."""
-    return unneeded_s if unneeded_s >= _UNKNOWN_RUN_RETENTION_S else None
+class SiteCleanupResult(NamedTuple):
+    """The size of each deleted item by the kind of item, and what could not be deleted."""
+
+    sizes_bytes: dict[str, list[int]]
+    errors: list[str]
+
+
+def register_owner(site: SiteLayout, owner: str) -> None:
+    """Record that an installation keeps files in a directory. `owner` identifies it, and is shown to people."""
+    if not (path := _get_owner_path(site, owner)).exists():
+        site.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.parent.mkdir(exist_ok=True)
+        path.write_bytes(os.fsencode(owner))
+
+
+def _get_owner_path(site: SiteLayout, owner: str) -> Path:
+    return site.owners_dir / hashlib.sha256(os.fsencode(owner)).hexdigest()[:16]
+
+
+def survey_site(site: SiteLayout, project: str, owner: str) -> SiteSurvey:
+    """Return what a cleanup needs to know about a site."""
+    runs = {*_list_run_paths(site, project), *(run for path in _list_environments(site) for run in list_uses(path))}
+    others = [
+        f"{read_regular_file(path, 10_000).decode(errors='replace')} (if that is gone, delete {path})"
+        for path in _list(site.owners_dir)
+        if path != _get_owner_path(site, owner)
+    ]
+    time_s = get_filesystem_time_s(site.root) if site.root.exists() else 0.0
+    return SiteSurvey(sorted(run for run in runs - {UNKNOWN_RUN} if _RUN_PATTERN.fullmatch(run)), others, time_s)
+
+
+def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
+    """Delete the directories of runs, unused environments and code, and incomplete contents."""
+    cleanup = _Cleanup(site, plan)
+    for run, paths in _list_run_paths(site, plan.project).items():
+        if run in plan.runs and not any(is_running(path) for path in paths if path.parent == site.attempts_dir):
+            cleanup.clean_run(run, paths)
+    for directory in _list_environments(site):
+        cleanup.clean_environment(directory)
+    for path in _list(site.code_dir / plan.project, _CODE_PATTERN):
+        if path.name not in plan.code:
+            cleanup.delete("unpacked code", [path], plan.spared_s)
+    for path in _list(cleanup.store.incoming_dir):
+        cleanup.delete("incomplete files", [path], plan.spared_s)
+    if not plan.is_dry_run:
+        delete_stale_records(site, plan.decided_s)
+        for directory in (site.work_dir, site.failed_dir, site.attempts_dir, site.outputs_dir, site.environments_dir):
+            if empty_trash(directory, raise_if_cancelled):
+                cleanup.result.errors.append(f"{directory}/.trash-* has a mount or another owner; remove it as root")
+    return cleanup.result
+
+
+class _Cleanup:
+    def __init__(self, site: SiteLayout, plan: SiteCleanupPlan) -> None:
+        self._site, self._plan = site, plan
+        self.store, self.result = open_store(site, plan.project), SiteCleanupResult({}, [])
+
+    def delete(self, kind: str, paths: list[Path], before_s: float, remove: Callable[[], bool] | None = None) -> None:
+        """Count and delete an item, unless it has changed since a time. `remove` replaces the plain deletion."""
+        usage = DiskUsage()
+        for path in paths:
+            measure_disk_usage(path.parent, path.name, usage, raise_if_cancelled)
+        try:
+            if usage.changed_at_s < before_s and (self._plan.is_dry_run or (remove() if remove else _remove(paths))):
+                self.result.sizes_bytes.setdefault(kind, []).append(usage.size_bytes)
+        except OSError as error:
+            self.result.errors.append(f"cannot delete {paths[0]}: {error.strerror or error}")
+
+    def clean_run(self, run: str, paths: list[Path]) -> None:
+        site, plan = self._site, self._plan
+        view = site.get_run_dir(RunId(run), plan.project)
+        if plan.runs[run] == "finished":
+            if abandoned := [path for path in paths if path.parent in (site.work_dir, site.outputs_dir)]:
+                self.delete("incomplete files", abandoned, plan.decided_s)
+        elif view.is_symlink() or not view.is_dir():
+            self.delete("run directories", paths, plan.decided_s)
+        elif paths != [view] or [path.name for path in _list(view)] != [BACKUPS_DIR]:
+            own = [*(path for path in paths if path != view), view / CHECKPOINTS_DIR, view / STAGING_DIR]
+            self.delete("run directories", own, plan.decided_s, lambda: _remove(own) and self._remove_view(view))
+
+    def _remove_view(self, view: Path) -> bool:
+        update_run_directory(view, Manifest(), self.store)  # This keeps the files that people have written there.
+        with suppress(OSError):
+            view.rmdir()
+        return True
+
+    def clean_environment(self, directory: Path) -> None:
+        uses = list_uses(directory)
+        ended = {run for run, at_s in uses.items() if _has_ended(run, at_s, self._plan)}
+        if uses and ended == uses.keys():
+            self.delete("environments", [directory], float("inf"), partial(_remove_environment, directory, uses))
+        elif not self._plan.is_dry_run:
+            with suppress(OSError):
+                _remove(get_uses_dir(directory) / run for run in ended)
+                if not uses:
+                    record_use(directory, UNKNOWN_RUN)
+
+
+def delete_stale_records(site: SiteLayout, now_s: float) -> None:
+    """Delete the digests that have not been used for a long time, and the links to deleted downloads."""
+    for path in _list(site.digests_dir):
+        with suppress(OSError):
+            if now_s - path.lstat().st_mtime > _UNUSED_DIGEST_S:
+                path.unlink()
+    for path in _list(site.input_cache_dir):
+        if not path.exists():
+            path.unlink(missing_ok=True)
+
+
+def _has_ended(run: str, used_s: float, plan: SiteCleanupPlan) -> bool:
+    if run == UNKNOWN_RUN:
+        return used_s < plan.spared_s - _UNRECORDED_USE_S
+    return plan.runs.get(run, "finished") != "finished" and used_s < plan.decided_s
+
+
+def _remove_environment(directory: Path, uses: Mapping[str, float]) -> bool:
+    """Remove an environment, unless it is needed again."""
+    with lock_if_unused(directory, uses) as is_free:
+        return is_free and release_image(directory) and _remove([directory, get_uses_dir(directory)])
+
+
+def _remove(paths: Iterable[Path]) -> bool:
+    for parent in {path.parent for path in paths if move_to_trash(path.parent, path.name)}:
+        empty_trash(parent, raise_if_cancelled)
+    return True
+
+
+def _list_run_paths(site: SiteLayout, project: str) -> dict[str, list[Path]]:
+    found: dict[str, list[Path]] = {}
+    views_dir = site.get_run_dir(UNKNOWN_RUN, project).parent
+    for directory in (views_dir, site.failed_dir, site.attempts_dir, site.outputs_dir, site.work_dir):
+        for path in _list(directory):
+            if match := _RUN_PATTERN.fullmatch(path.name):
+                found.setdefault(match[1], []).append(path)
+    return found
+
+
+def _list_environments(site: SiteLayout) -> Iterator[Path]:
+    return _list(site.environments_dir, _ENVIRONMENT_PATTERN)
+
+
+def _list(directory: Path, pattern: re.Pattern[str] | None = None) -> Iterator[Path]:
+    """Yield the entries of a directory, if it exists. A job may have replaced it with a link, which is an error."""
+    names = []
+    with suppress(FileNotFoundError), open_directory(directory) as dir_fd:
+        names = os.listdir(dir_fd)  # noqa: PTH208 - the argument is a descriptor
+    return (directory / name for name in names if pattern is None or pattern.fullmatch(name))

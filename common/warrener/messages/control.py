@@ -182,34 +182,3 @@ class MembershipUpdate(MessageBody):
     kind: Literal["members/1"] = "members/1"
     members: list[GossipMemberInfo] = Field(max_length=MAX_NAMED_ITEMS)
     is_snapshot: bool = False
-
-
-class RunCompletionStatus(MessageModel):
-    """The completion status of one run."""
-
-    run: RunIdText
-    finished_ago_s: Seconds | None = None
-    """The seconds since the run finished, or `None` if it has not finished."""
-    retriable: bool = False
-    """Whether the run can still be retried."""
-
-
-class RunCompletionRequest(MessageBody):
-    """A request for the completion status of runs, sent by a worker that is cleaning up its site.
-
-    The response is sent to the worker's inbox.
-    """
-
-    kind: Literal["run-completion-request/1"] = "run-completion-request/1"
-    worker: WorkerNameText
-    runs: list[RunIdText] = Field(max_length=1_000)
-    token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
-
-
-class RunCompletionResponse(MessageBody):
-    """The completion status of each requested run that is still in the database. It is signed like a dispatch."""
-
-    kind: Literal["run-completions/1"] = "run-completions/1"
-    token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
-    """The token from the request, which prevents an old response from being replayed."""
-    completions: list[RunCompletionStatus] = Field(default_factory=list, max_length=1_000)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal, NamedTuple
+from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from pydantic import Field, StringConstraints
 
@@ -18,12 +18,40 @@ PAGE_ENTRIES = 500
 MAX_LISTED_PATHS = 20
 MAX_DRY_RUN_TASKS = 20_000
 """The maximum number of tasks and items in a dry run."""
+MAX_CLEANED_RUNS = 20_000
+"""The maximum number of runs whose directories one cleanup of a site considers."""
 LAYER_PAGE: Final = -2
 """The `task` of a layer that stands for a page of other layers. Its `manifest` is a key of `RunFileRequest.pages`."""
 
 _RequestId = Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 _Path = Annotated[str, Field(max_length=MAX_PATH_LENGTH)]
 _Size = Annotated[int, Field(ge=0, le=2**62)]
+
+
+class CleanupOrder(MessageModel):
+    """What a worker may delete. The fields are those of `SiteCleanupPlan`, with the times of the gateway's clock.
+
+    The `layers` of the request are the manifests to keep. If one with `is_direct` is missing, no content is deleted.
+    """
+
+    UPLOAD: ClassVar[int] = -3
+    """The `task` of a layer that is the manifest of an upload."""
+
+    runs: dict[RunIdText, Literal["finished", "expired", "unknown"]] = Field(max_length=MAX_CLEANED_RUNS)
+    decided_s: float
+    spared_s: float
+    installation: MessageText
+    """Identifies the gateway's database among those that share a bucket."""
+    is_dry_run: bool
+
+
+class FreedSpace(NamedTuple):
+    """The deleted items of one kind in one directory or bucket."""
+
+    place: MessageText
+    kind: MessageText
+    items: _Size
+    size_bytes: _Size
 
 
 class RunFileRequest(MessageBody):
@@ -35,6 +63,8 @@ class RunFileRequest(MessageBody):
     - `inputs` answers the first few `queries`.
     - `glob` lists the items of a map.
     - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
+    - `survey` lists the runs that have directories at the worker's site or on its job host.
+    - `clean` deletes what `cleanup` allows.
     - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.
     """
 
@@ -43,7 +73,7 @@ class RunFileRequest(MessageBody):
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
-    action: Literal["read", "view", "list", "inputs", "glob", "deleted", "remember"]
+    action: Literal["read", "view", "list", "inputs", "glob", "deleted", "survey", "clean", "remember"]
     run: RunIdText | None = None
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
@@ -55,6 +85,7 @@ class RunFileRequest(MessageBody):
     glob: dict[str, Json] | None = None
     """A `GlobListingSpec`."""
     code_address: UploadDownloadLink | None = None
+    cleanup: CleanupOrder | None = None
 
     @property
     def all_layers(self) -> list[Layer]:
@@ -121,6 +152,12 @@ class RunFileResponse(MessageBody):
     """The files that are no longer stored."""
     answers: list[InputDigests] = Field(default=[])
     files: list[ListedFile] = Field(default=[])
+    runs: list[RunIdText] = Field(default=[], max_length=MAX_CLEANED_RUNS)
+    freed: list[FreedSpace] = Field(default=[], max_length=100)
+    warnings: list[MessageText] = Field(default=[], max_length=100)
+    """Why a cleanup has kept files that may be unused."""
+    problems: list[MessageText] = Field(default=[], max_length=100)
+    """What a cleanup could not delete."""
     tasks: list[int] = Field(default=[], max_length=MAX_DRY_RUN_TASKS)
     """The tasks of the layers whose manifests, or whose temporary outputs, are missing."""
     items: list[Json] | None = Field(default=None, max_length=MAX_DRY_RUN_TASKS + 1)

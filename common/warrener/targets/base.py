@@ -213,10 +213,7 @@ class TargetUnreachable(JobPostponed):
 
 
 DISK_FULL_PATTERN = re.compile("Disk quota exceeded|No space left on device")
-DISK_FULL_ADVICE = (
-    "delete files there or ask for a larger quota; `warrener admin clean` and then "
-    "`warrener admin targets clean TARGET` remove the files of old runs"
-)
+DISK_FULL_ADVICE = "delete files there or ask for a larger quota; `warrener clean` deletes the files of old runs"
 
 
 def is_disk_full(error: Exception) -> bool:

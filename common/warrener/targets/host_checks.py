@@ -175,7 +175,7 @@ def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[
     files = "" if facts.free_files is None else f", with room for {facts.free_files:,} more files"
     space = f"{root} has {format_size(facts.free_bytes)} free{files}; a quota may allow less"
     is_low = facts.free_bytes < _MIN_FREE_BYTES or (facts.free_files is not None and facts.free_files < _MIN_FREE_FILES)
-    yield warning(subject, space, "free disk space: `warrener admin targets clean`") if is_low else ok(subject, space)
+    yield warning(subject, space, "free disk space: `warrener clean`") if is_low else ok(subject, space)
     if not facts.has_links:
         message = "its file system does not support hard links, which prevent a job from running twice"
         yield fault(subject, message, "choose a directory on another file system")

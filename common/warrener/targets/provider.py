@@ -1,7 +1,7 @@
 """The plug-in interface for targets, and the plug-in for the local target. See docs/reference/plugins.md.
 
 A `TargetProvider` is everything that Warrener needs to know about one type of target. It creates the `Target` that runs
-the jobs, declares the type's settings in the targets file, and supplies its checks and its cleanup.
+the jobs, declares the type's settings in the targets file, and supplies its checks.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from warrener.core.ids import AttemptRef, WorkerName
 from warrener.files.base import JobHost, OtherSites, WaitReporter
 from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
-from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
 from warrener.plugins import PluginGroup
 from warrener.targets.base import FailoverStore, Job, Target
@@ -192,23 +191,6 @@ class TargetProvider(ABC, AsyncCloseable):
         """
         del ref, config, report_wait
         raise TaskFailedError(FailureCause.REJECTED, f"this type of target needs a digest: write {image}@sha256:…")
-
-    def open_cleaner(
-        self, get_statuses: RunStatusLookup, wait: CoroutineRunner
-    ) -> AbstractAsyncContextManager[Cleaner | None]:
-        """Open a cleaner for the files that runs leave on a remote target. It is called only if `is_remote` is set.
-
-        Workers use it periodically, and so does `warrener admin targets clean`.
-
-        Args:
-            get_statuses: Looks up which runs have finished. It blocks.
-            wait: Lets the cleaner's blocking methods run a coroutine on the provider's event loop.
-
-        Returns:
-            A context manager for the cleaner, or for `None` if `Target.clean_up` leaves nothing behind (the default).
-        """
-        del get_statuses, wait
-        return nullcontext()
 
     def open_job_host(self, target: Target, stores: SiteFiles) -> AbstractAsyncContextManager[JobHost | None]:
         """Open the file system of a target's jobs. The default, None, means that they share the worker's.

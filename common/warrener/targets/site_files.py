@@ -30,6 +30,13 @@ def open_other_sites(settings: Settings) -> AbstractAsyncContextManager[OtherSit
     return TARGET_PROVIDERS.load(urlsplit(next(iter(settings.site_urls.values()))).scheme).open_other_sites(settings)
 
 
+def get_owner(settings: Settings) -> str:
+    """Return the text under which a process with these settings registers in a directory that may be shared."""
+    if settings.has_memory_broker:
+        return f"the project in {settings.state.resolve()}"
+    return f"the site {settings.site} in {settings.storage or settings.site_dir.resolve()}"
+
+
 @asynccontextmanager
 async def open_site_files(settings: Settings, site: SiteLayout) -> AsyncIterator[SiteFiles]:
     """Yield the stores that a process with these settings can reach from its site.
@@ -57,4 +64,6 @@ async def open_site_files(settings: Settings, site: SiteLayout) -> AsyncIterator
         return None if (storage := get_storage(name)) is None else storage.get_store(project)
 
     async with open_other_sites(settings) as sites, AsyncExitStack() as stack:
-        yield SiteFiles(site, open_store, get_storage(settings.run_storage), sites, settings.gateway_url)
+        yield SiteFiles(
+            site, open_store, get_storage(settings.run_storage), sites, settings.gateway_url, owner=get_owner(settings)
+        )

@@ -25,8 +25,8 @@ from warrener.core.ids import WorkerName, new_instance_id
 from warrener.core.pools import qualify_worker
 from warrener.core.task_kinds import TaskKind
 from warrener.files.local_access import LocalAccess
-from warrener.fs.cleanup_policy import CleanerFactory
 from warrener.fs.site_layout import SiteLayout
+from warrener.maintenance.collector import evict_cached_contents
 from warrener.membership.base import ClusterMembership
 from warrener.membership.factory import open_membership
 from warrener.messages.heartbeats import MAX_FILE_ROOTS, HostAttributes, get_worker_resources
@@ -40,7 +40,6 @@ from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
 from warrener.worker.host.drain_signal import handle_drain_signal
 from warrener.worker.host.load_throttle import LoadThresholds, sample_host
-from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
 from warrener.worker.host.site_inventory import watch_site
 from warrener.worker.host.tag_publisher import GossipTagPublisher
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
@@ -87,7 +86,6 @@ async def run_worker(
     apps: Sequence[str] = (),
     slot_group: SlotSharingWorkerGroup | None = None,
     failover: WorkerFailoverCoordinator | None = None,
-    open_cleaner: CleanerFactory | None = None,
 ) -> None:
     """Run a worker until it is cancelled.
 
@@ -98,7 +96,6 @@ async def run_worker(
         apps: The apps or targets that the worker serves.
         slot_group: If given, the worker shares this group's slots instead of using those in the settings.
         failover: If given, the worker first waits as a standby while another worker with its name is active.
-        open_cleaner: Opens the cleaner of a target that has its own file system, or of the runs in storage.
 
     Raises:
         FencedError: If another worker takes over the active role.
@@ -134,7 +131,7 @@ async def run_worker(
         )  # fmt: skip
         config = _build_worker_config(settings, max_slots, is_remote=identity.detached_jobs)
         service = WorkerService(executor, identity, dependencies, config)
-        background_tasks = _start_background_tasks(settings, service, dependencies, membership, open_cleaner)
+        background_tasks = _start_background_tasks(service, membership)
         description = f"worker of {' '.join(apps) or executor.kind}"
         try:
             async with (
@@ -153,32 +150,17 @@ async def run_worker(
             await asyncio.wait(background_tasks)
 
 
-def _start_background_tasks(
-    settings: Settings,
-    service: WorkerService,
-    dependencies: WorkerDependencies,
-    membership: ClusterMembership,
-    open_cleaner: CleanerFactory | None,
-) -> list[asyncio.Task[None]]:
+def _start_background_tasks(service: WorkerService, membership: ClusterMembership) -> list[asyncio.Task[None]]:
     """Start a worker's background tasks, which publish its gossip tag and clean and scan its site."""
     identity = service.identity
     coroutines: list[Coroutine[Any, Any, None]] = [
         GossipTagPublisher(membership, identity.name, service.get_tag, service.heartbeats.set_member).run()
     ]
     if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
-        site_cleaner = PeriodicSiteCleaner(
-            identity.site,
-            identity.name,
-            send_request=service.inbox.request_run_completions,
-            rng=dependencies.rng,
-            get_retention=lambda: get_effective_settings(settings).run_dir_retention,
-        )
         coroutines += [
-            site_cleaner.run(),
+            evict_cached_contents(identity.site),
             watch_site(identity.site, identity.kind, service.heartbeats.set_site_inventory),
         ]
-        if open_cleaner is not None:
-            coroutines.append(site_cleaner.run(open_cleaner))
     return [asyncio.create_task(coroutine) for coroutine in coroutines]
 
 

@@ -7,8 +7,8 @@ import re
 import shlex
 import time
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
@@ -26,7 +26,6 @@ from warrener.files.base import OtherSites
 from warrener.files.local_access import LocalAccess
 from warrener.files.relay import HostRecord
 from warrener.files.run_files import SiteFiles
-from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
 from warrener.scheduling.retries import format_duration
 from warrener.ssh.connections import SshConnectionPool
@@ -40,8 +39,7 @@ from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
 from warrener_plugins.hpc.host_probe import TargetProbe
-from warrener_plugins.hpc.remote import cleanup_server, diagnostics, environment_server
-from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
+from warrener_plugins.hpc.remote import diagnostics, environment_server
 from warrener_plugins.hpc.remote.environments import RemoteEnvironmentAgents
 from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RemoteHelperRpcChannel
 from warrener_plugins.hpc.remote.ssh import build_url_connector
@@ -187,12 +185,6 @@ class SshTargetProvider(_HpcTargetProvider):
         self._close_probe()
         await self._pool.close()
 
-    @asynccontextmanager
-    async def open_cleaner(self, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> AsyncIterator[Cleaner]:
-        with closing(await self.build_connector(module=cleanup_server.__name__, root_must_exist=True)()) as channel:
-            local_site = SiteLayout(self.settings.site, self.settings.site_dir)
-            yield RemoteSiteCleaner(channel, get_statuses, wait, local_site, self.settings.target)
-
     def open_environment_agent(self) -> AbstractAsyncContextManager[AgentCall]:
         return self._environment_agents.open()
 
@@ -223,6 +215,7 @@ class SshTargetProvider(_HpcTargetProvider):
                 address.host,
                 store_name=self.get_host_record().store,
                 own_site=stores.site,
+                owner=stores.owner,
                 roots=None if access.trusts_workflows else roots,
             )
         )

@@ -34,7 +34,9 @@ _COMMON_COMMANDS = (
     "ui",
     "up",
 )
-_MORE_COMMANDS = ("submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve", "auth")
+_MORE_COMMANDS = (
+    "clean", "submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve", "auth",
+)  # fmt: skip
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from warrener.files.base import MissingContentError
 from warrener.files.manifest import Entry, overlay
+from warrener.files.run_directory import STAGING_DIR
 from warrener.files.run_files import RunFiles
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
 from warrener.messages.files import TaskFiles
@@ -30,7 +31,9 @@ class TaskDirectoryTransfer(DirectoryTransfer):
     def __init__(self, assignment: AssignedAttempt, files: RunFiles) -> None:
         site, dispatch = assignment.site, assignment.dispatch
         self.assignment, self.files = assignment, files
-        super().__init__(site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / ".staging" / str(dispatch.n))
+        super().__init__(
+            site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / STAGING_DIR / str(dispatch.n)
+        )
         self._outgoing = site.get_attempt_work_dir(dispatch.ref)
         self.outputs: dict[str, Entry] = {}
         """The incoming files that are in a store already."""

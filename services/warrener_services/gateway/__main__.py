@@ -7,9 +7,11 @@ from warrener.runtime.gc_tuning import begin_service_imports
 if __name__ == "__main__":
     begin_service_imports()
 
+import asyncio
 import socket
 import sys
-from contextlib import aclosing
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from random import SystemRandom
 from urllib.parse import urlsplit
 
@@ -20,12 +22,14 @@ from warrener.broker.factory import use_or_open_broker
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
+from warrener.core.concurrency import cancel_and_wait
 from warrener.core.ids import new_token
 from warrener.db.store import open_store
 from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
 from warrener.fs.site_layout import SiteLayout
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
@@ -87,6 +91,7 @@ async def run(
                 is_single_user=settings.is_single_user,
                 relies_on_local_mail=settings.has_memory_broker and settings.mail_servers == (LOCAL_MAIL_SERVER,),
                 files=files,
+                installation=settings.store_url.rpartition("@")[2].partition("?")[0],
                 read_full_log=read_full_log,
                 examine_jobs=examine_jobs,
                 local_server=local_server,
@@ -96,7 +101,10 @@ async def run(
                 get_upload_quota=lambda: get_effective_settings(settings).upload_quota,
                 metrics=GatewayMetrics(settings.gateway_metrics),
             )
-            async with monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store):
+            async with (
+                monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store),
+                _clean_in_background(gateway, settings, stores.site),
+            ):
                 await serve(
                     gateway,
                     [sock] if ui_socket is None else [sock, ui_socket],
@@ -105,6 +113,22 @@ async def run(
                     shards=settings.shards,
                     stop_timeout=settings.stop_timeout,
                 )
+
+
+@asynccontextmanager
+async def _clean_in_background(gateway: GatewayContext, settings: Settings, site: SiteLayout) -> AsyncIterator[None]:
+    async def clean() -> None:
+        await asyncio.sleep(1 if site.storage else 30)  # Most embedded servers never need to import this.
+        from warrener.maintenance.collector import evict_cached_contents
+        from warrener_services.gateway.cleanup import clean_periodically
+
+        await asyncio.gather(clean_periodically(gateway, settings), evict_cached_contents(site))
+
+    task = asyncio.create_task(run_with_restarts("file cleanup", clean))
+    try:
+        yield
+    finally:
+        await cancel_and_wait(task)
 
 
 def _create_browser_access(

@@ -194,6 +194,8 @@ class GatewayContext:
     """The hosts with private addresses that webhooks are allowed to use."""
     files: FileRequestHandler | None = None
     """Reads the files of the runs whose stores this host can reach. For other runs, a job worker is asked."""
+    installation: str = ""
+    """The location of the database, which identifies this installation in a bucket."""
     run_layers: LRUCache[object, list[Layer]] = field(default_factory=lambda: LRUCache(4))
     """The layers of the finished runs whose files were read last, by their IDs and the times when they finished."""
     read_full_log: FullLogReader | None = None

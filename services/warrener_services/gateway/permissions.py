@@ -90,7 +90,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/tasks": VIEW_LIST,
     "GET /api/v1/stats": VIEW_LIST,
     "GET /api/v1/overview": VIEW_LIST,
-    "POST /api/v1/runs/completions": VIEW_OBJECT,
+    "POST /api/v1/cleanups": MAINTAIN_PROJECT,
     "POST /api/v1/runs/results": VIEW_OBJECT,
     "GET /api/v1/archived-runs/{run}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}": VIEW_OBJECT,

@@ -101,7 +101,14 @@ class SiteFileClient:
         return UploadDownloadLink(manifest=digest, until_s=until_s, signature=row.sign(until_s))
 
     async def request(
-        self, run: RunRow | None, task_queue: str = "", /, *, wait: bool = True, **fields: Any
+        self,
+        run: RunRow | None,
+        task_queue: str = "",
+        /,
+        *,
+        wait: bool = True,
+        only: WorkerRow | None = None,
+        **fields: Any,
     ) -> RunFileResponse:
         """Send one `RunFileRequest`, and return the response.
 
@@ -109,6 +116,7 @@ class SiteFileClient:
             run: The run whose site has the files.
             task_queue: The queue whose workers must answer, for a request about jobs.
             wait: Whether to repeat the request while its result is pending.
+            only: The only worker to ask.
             **fields: The fields of the request.
 
         Raises:
@@ -116,13 +124,13 @@ class SiteFileClient:
         """
         gateway, response = self._gateway, None
         request = RunFileRequest(project=self._project, **{"id": new_token(gateway.rng), **fields})
-        if gateway.files is not None and (gateway.examine_jobs or (not task_queue and await self._is_at_site(run))):
+        if not only and gateway.files and (gateway.examine_jobs or (not task_queue and await self._is_at_site(run))):
             examine = gateway.examine_jobs and partial(gateway.examine_jobs, task_queue, self._env_id)
             response = await self._exchange(partial(gateway.files.handle, examine_jobs=examine), request, wait=wait)
             if not response.is_unreachable or task_queue:
                 return response
-        for worker in await gateway.read(lambda tx: self._list_workers(tx, run, task_queue)):
-            if len(self._silent) >= _MAX_SILENT_WORKERS:
+        for worker in [only] if only else await gateway.read(lambda tx: self._list_workers(tx, run, task_queue)):
+            if len(self._silent) >= _MAX_SILENT_WORKERS and not only:
                 break
             is_elsewhere = request.all_layers and run is not None and run.site not in (None, worker.site)
             own = request.model_copy(update={"to": worker.name, "run_site": run.site if run and is_elsewhere else ""})

@@ -9,13 +9,17 @@ if __name__ == "__main__":
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
+from warrener.fs.threads import run_in_thread
+from warrener.maintenance.site_cleanup import register_owner
 from warrener.runtime.service import run_service
+from warrener.targets.site_files import get_owner
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
-from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker
 from warrener.worker.targets import create_provider, get_served_targets
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.factory import open_executor
@@ -40,19 +44,13 @@ async def run(
             failover = WorkerFailoverCoordinator(
                 store, SystemClock(), name=provider.worker, host=settings.host, lease_s=lease_s
             )
-        open_cleaner = provider.open_cleaner if provider.is_remote else None
+        if settings.site_root is not None:
+            with suppress(OSError):  # The disk may be full.
+                await run_in_thread(register_owner, get_site(settings), get_owner(settings))
         async with open_executor(provider, target) as executor:
             on_executor(executor)
             apps = get_served_targets(settings)
-            await run_worker(
-                settings,
-                broker,
-                executor,
-                apps=apps,
-                slot_group=slot_group,
-                failover=failover,
-                open_cleaner=open_cleaner,
-            )
+            await run_worker(settings, broker, executor, apps=apps, slot_group=slot_group, failover=failover)
 
 
 if __name__ == "__main__":

@@ -22,6 +22,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.files.requests import FileRequestHandler
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
+from warrener.maintenance.collector import collect
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import FullLogPage
@@ -335,6 +336,8 @@ class JobExecutor:
 
     async def examine_jobs(self, request: RunFileRequest, env: Mapping[str, str] | None = None) -> RunFileResponse:
         """Answer a request about jobs that do not exist yet. `env` has the variables of their command, if any."""
+        if request.action in ("survey", "clean"):
+            return await collect(request, self._files.stores, self._files.host)
         return await self._files.examine(request, self._inherited_env.select(env))
 
     async def clean_up(self, ref: AttemptRef) -> None:

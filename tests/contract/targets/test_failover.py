@@ -55,12 +55,12 @@ async def test_replaced_worker_cannot_change_the_directory_of_a_job(tmp_path: Pa
     earlier, later = make_ssh_worker(tmp_path / "site")[0], make_ssh_worker(tmp_path / "site")[0]
     assert await earlier.acquire(1)
     assert await later.acquire(2)
-    await later.call_for_files("fill", ref=REF, project="p", plan=WorkspacePlan())
+    await later.call_for_files("fill", ref=REF, project="p", owner="", plan=WorkspacePlan())
     await earlier.call_for_files("remove", ref=REF)
     with pytest.raises(
         TimeoutError
     ):  # The call hangs instead of failing the job, because this worker is about to exit.
-        await asyncio.wait_for(earlier.call_for_files("fill", ref=REF._replace(n=7), project="p", plan=[]), 1)
+        await asyncio.wait_for(earlier.call_for_files("fill", ref=REF._replace(n=7), project="p", owner="", plan=[]), 1)
     assert [path.name for path in tmp_path.glob("site/work/[!.]*")] == [REF.file_name]
     await close_hosts()
 

@@ -13,20 +13,18 @@ import pytest
 from click.testing import Result
 from typer.testing import CliRunner
 
-from tests.support.gateway import NOW, WORKFLOW, set_run_state
+from tests.support.gateway import NOW
 from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidRequestError
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Store
 from warrener.db.changes import BrokerMessageChanges, ChangeSet
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.workers import WorkerRow
-from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import MessageBody, encode
 from warrener.messages.control import AutoscalerStatus, GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
@@ -242,21 +240,6 @@ async def test_drain_is_shown_until_resumed(run_cli: CliInvoker, client: AsyncCl
     assert "new disks" in (await run_cli("workers")).stdout
     assert f"{named} is resumed" in (await run_cli("resume", named)).stdout
     assert "new disks" not in (await run_cli("workers")).stdout
-
-
-async def test_clean_requires_confirmation(
-    run_cli: CliInvoker, client: AsyncClient, settings: Settings, store: Store
-) -> None:
-    run = await client.submit(WORKFLOW)
-    await set_run_state(store, run.id, "succeeded")
-    (directory := SiteLayout(settings.site, settings.site_dir).get_run_dir(run.id)).mkdir(parents=True)
-    assert "use --yes" in str((await run_cli("admin", "clean")).exception)
-    assert isinstance((await run_cli("admin", "clean", "--max-size", "much", "--yes")).exception, InvalidRequestError)
-    assert "Nothing to delete" in (await run_cli("admin", "clean", "--yes")).stdout
-    assert run.id in (await run_cli("admin", "clean", "--older-than", "0s", "--dry-run")).stdout
-    assert directory.exists()
-    assert "Removed 1 directory" in (await run_cli("admin", "clean", "--older-than", "0s", "--yes")).stdout
-    assert not directory.exists()
 
 
 async def test_pool_accepts_only_its_current_broker_users(

@@ -108,10 +108,9 @@ def test_closed_client_sends_nothing(client: Client) -> None:
 
 def test_runs_can_be_given_as_ids_or_run_objects(client: Client, gateway: FakeGateway) -> None:
     run = client.get_run(RUN)
-    gateway.reply([], [])
+    gateway.reply([])
     client.cancel_many([run, "x"])
-    client.list_run_completions([run])
-    assert [json.loads(body)["runs"] for _, body in gateway.requests[1:]] == [[RUN, "x"], [RUN]]
+    assert [json.loads(body)["runs"] for _, body in gateway.requests[1:]] == [[RUN, "x"]]
 
 
 def test_state_filter_accepts_single_value(client: Client, gateway: FakeGateway) -> None:

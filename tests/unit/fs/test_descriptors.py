@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from warrener.environments.lifecycle import try_build_lock
-from warrener.worker.host.site_cleaner import _try_cleanup_lock
 from warrener_services.cli.launch.up import _lock_state_dir
 
 Held = Callable[[Path], AbstractContextManager[bool]]
@@ -45,9 +44,8 @@ def fork_child() -> Iterator[Callable[[], None]]:
     [
         _lock_state_dir,
         lambda directory: try_build_lock(directory / "env"),
-        lambda directory: _try_cleanup_lock(directory, 0.0),
     ],
-    ids=["up", "environment", "cleaning"],
+    ids=["up", "environment"],
 )
 def test_forked_child_does_not_keep_lock(hold: Held, fork_child: Callable[[], None], tmp_path: Path) -> None:
     with hold(tmp_path) as held:

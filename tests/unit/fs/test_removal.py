@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from warrener.fs.tree_removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
-from warrener.maintenance.site_cleanup import CleanupStoppedError
 
 
 def never_interrupt() -> None:
@@ -63,10 +62,10 @@ def test_interrupted_removal_is_finished_later(tmp_path: Path) -> None:
 
     def step() -> None:
         if next(left, None) is None:
-            raise CleanupStoppedError
+            raise KeyboardInterrupt
 
     move_to_trash(tmp_path, "run")
-    with pytest.raises(CleanupStoppedError):
+    with pytest.raises(KeyboardInterrupt):
         empty_trash(tmp_path, step)
     assert len(list(tmp_path.glob(".trash-*/*"))) == 50
     assert empty_trash(tmp_path, never_interrupt) == 0

@@ -63,9 +63,9 @@ from warrener.core.errors import UnavailableError
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
-from warrener.messages.control import RunCompletionStatus
 
 if TYPE_CHECKING:
+    from warrener.api.run_files import CleanupView
     from warrener.client.requests import WorkflowSource
     from warrener.client.workflow_files import LoadedWorkflow
 
@@ -431,12 +431,15 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         return await self._send_command("throttle", run, reason, max_parallel=max_parallel)
 
-    async def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletionStatus]:
-        """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.
+    async def clean(
+        self, *, older_than_s: float = 0, dry_run: bool = False, force: bool = False, project: str | None = None
+    ) -> CleanupView:
+        """Delete the files of a project's old runs, as `warrener clean` does with the same options."""
+        from warrener.api.run_files import CleanupView
 
-        Runs that are no longer in the database are omitted.
-        """
-        return await self._post(list[RunCompletionStatus], "/runs/completions", {"runs": _get_run_ids(runs)})
+        body = {"older_than_s": older_than_s, "dry_run": dry_run, "force": force}
+        request = HttpRequest("POST", "/cleanups", {"project": project}, body, timeout_s=6 * LARGE_TIMEOUT_S)
+        return await self._send(CleanupView, request)
 
     async def list_tasks(
         self,

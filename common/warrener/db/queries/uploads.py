@@ -15,7 +15,7 @@ from sqlalchemy import delete, exists, func, insert, select, update
 
 from warrener.db.queries.base import BaseQueries, build_upsert
 from warrener.db.rows.runs import UploadRow
-from warrener.db.tables import upload_chunks, uploads, workflows
+from warrener.db.tables import runs, upload_chunks, uploads, workflows
 from warrener.files.manifest import Manifest
 
 _BATCH_ROWS = 500
@@ -95,6 +95,27 @@ class UploadQueries(BaseQueries):
         """Return the copies of a manifest in all projects."""
         query = select(uploads).filter_by(digest=digest, is_manifest=True)
         return [UploadRow(*row) for row in self._connection.execute(query)]
+
+    def delete_unused(self, project: str, kept: Collection[str], now: datetime, *, is_dry_run: bool) -> list[int]:
+        """Delete the submitted uploads whose manifests are not `kept`, and return the sizes of the deleted contents.
+
+        An upload that no definition refers to may be about to be submitted, and is left to `collect`. `kept` was
+        determined at `now`, so the uploads of the runs since then are kept too.
+        """
+        is_submitted, used, unused = exists().where(workflows.c.package == uploads.c.digest), set[str](), set[str]()
+        recent = select(workflows.c.package).join(runs, runs.c.digest == workflows.c.digest)
+        kept = {*kept, *self._connection.scalars(recent.where(runs.c.finished_at.is_(None), runs.c.accepted_at >= now))}
+        query = select(uploads, is_submitted).where(uploads.c.project == project, uploads.c.is_manifest)
+        for *fields, was_submitted in self._connection.execute(query).all():
+            row = UploadRow(*fields)
+            is_used = row.digest in kept or not was_submitted
+            if (data := self.read(row)) is None and is_used:
+                return []  # It might list any content.
+            (used if is_used else unused).update([row.digest], (e.digest for e in Manifest.from_bytes(data or b"[]")))
+        rows = self.list_contents(project, unused - used).values()
+        for row in () if is_dry_run else rows:
+            self.delete(row)
+        return [row.size_bytes for row in rows]
 
     def collect(self, before: datetime, now: datetime) -> int:
         """Renew or delete a few contents that were last used before a time, and return how many.

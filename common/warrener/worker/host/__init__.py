@@ -5,6 +5,5 @@ load_throttle.py   samples load and memory, and computes how many slots to leave
 slot_limiter.py    combines that with the limit set by a scheduler
 tag_publisher.py   publishes the worker's state through gossip
 drain_signal.py    drains the worker on SIGUSR1
-site_cleaner.py    removes old files from the site
 site_inventory.py  tracks what the site holds
 """

@@ -17,12 +17,11 @@ import structlog
 from warrener.broker.base import BrokerDelivery, Message, QueueDeclaration
 from warrener.broker.topology import get_inbox_queue, get_upstream_exchange
 from warrener.core.concurrency import wait_for_event
-from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, UnroutableError
+from warrener.core.errors import BrokerUnavailableError, UnroutableError
 from warrener.core.ids import new_token
 from warrener.messages.base import encode
-from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, SchedulerDemand
+from warrener.messages.control import SchedulerDemand
 from warrener.messages.heartbeats import QueueRequest, QueuesDeclared
-from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.broker_watchdog import PROBE_KIND
 from warrener.runtime.messaging import decode_deliveries
 from warrener.worker.instance_context import WorkerInstanceContext
@@ -68,7 +67,6 @@ class WorkerInbox:
         self._is_due, self._was_requested, self._is_confirmed = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._is_missing = True
         self._last_message_s = 0.0
-        self._responses: dict[str, asyncio.Future[RunCompletionResponse]] = {}
 
     async def run(self, handle: Callable[[BrokerDelivery], Awaitable[None]]) -> None:
         """Pass the messages from schedulers and gateways to `handle` until cancelled."""
@@ -104,21 +102,6 @@ class WorkerInbox:
             self._on_lost()
         else:
             self.on_probe()
-
-    async def request_run_completions(self, request: RunCompletionRequest) -> RunCompletionResponse:
-        """Send a request, and wait indefinitely for a scheduler's signed response.
-
-        Raises:
-            BrokerUnavailableError: If the broker does not accept the request.
-        """
-        await self.is_open.wait()
-        response: asyncio.Future[RunCompletionResponse] = asyncio.get_running_loop().create_future()
-        self._responses[request.token] = response
-        try:
-            await self._publish("requests", request.KIND, encode(request))
-            return await response
-        finally:
-            del self._responses[request.token]
 
     async def _publish(self, key: str, kind: str, body: bytes) -> None:
         await self._instance.broker.publish(
@@ -197,8 +180,6 @@ class WorkerInbox:
             for confirmation in decode_deliveries([delivery], QueuesDeclared):
                 if confirmation.instance_id == self._identity.instance_id:
                     self._on_confirmed()
-        elif delivery.kind == RunCompletionResponse.KIND:
-            self._on_response(delivery)
         else:
             await handle(delivery)
 
@@ -209,13 +190,3 @@ class WorkerInbox:
         self._is_confirmed.set()
         self.is_open.set()
         self.on_probe()
-
-    def _on_response(self, delivery: BrokerDelivery) -> None:
-        try:
-            self._instance.verifier.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))
-        except ForgedMessageError as error:
-            log.debug("ignored an unsigned response", reason=str(error))
-            return
-        for response in decode_deliveries([delivery], RunCompletionResponse):
-            if (waiting := self._responses.get(response.token)) is not None and not waiting.done():
-                waiting.set_result(response)

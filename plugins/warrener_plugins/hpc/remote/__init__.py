@@ -8,5 +8,4 @@ target_server.py   the helper that runs jobs, and fills and collects their direc
 store_server.py    the part of that helper that serves contents; alone, it serves a site to its cross-site jobs
 store.py           the worker's side of those stores and directories
 diagnostics.py     the helper that inspects the host for an administrator
-cleanup_server.py  the helper that removes old directories; cleanup.py is its client
 """

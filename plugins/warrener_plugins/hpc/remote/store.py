@@ -22,7 +22,7 @@ from pydantic import Field, StrictBytes, TypeAdapter
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, WarrenerError
-from warrener.core.ids import AttemptRef
+from warrener.core.ids import AttemptRef, is_run_id
 from warrener.files.base import AbsoluteInputs, OtherSites, ProgressReporter, wait_reporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
 from warrener.files.manifest import KEY_PATTERN, Entry, parse_entry
@@ -31,6 +31,7 @@ from warrener.fs.project_roots import expand_roots
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.threads import run_in_thread
+from warrener.maintenance.site_cleanup import SiteCleanupPlan, SiteCleanupResult, SiteSurvey
 from warrener.messages.dispatches import RunSite
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.hpc.remote import store_server
@@ -49,6 +50,7 @@ _Status = tuple[_Count, _Count, Annotated[int, Field(gt=-(2**63), lt=2**63)]]
 _BOOL, _OFFSET, _BYTES = TypeAdapter(bool), TypeAdapter[int | None](_Count | None), TypeAdapter[bytes](StrictBytes)
 _NAMES, _CONTENTS, _ANYTHING = TypeAdapter(list[str]), TypeAdapter(list[StoredContent]), TypeAdapter[Any](Any)
 _BATCH = TypeAdapter[list[bytes | tuple[int, int, int] | None]](list[StrictBytes | _Status | None])
+_SURVEY, _CLEANUP = TypeAdapter(SiteSurvey), TypeAdapter(SiteCleanupResult)
 
 _MAX_BATCH_KEYS = 2_000
 _MAX_CONCURRENT_CHUNKS = 2
@@ -216,7 +218,7 @@ def _track_position(on_progress: ProgressReporter) -> Callable[[int], None]:
 
 
 class SshJobHost:
-    """Implements `RemoteJobHost` by calling the helper that also runs the jobs.
+    """Implements `RemoteJobHost` and `CleanableHost` by calling the helper that also runs the jobs.
 
     Args:
         call: Calls a method of that helper, and waits while it is unreachable.
@@ -225,22 +227,30 @@ class SshJobHost:
         store_name: The name of its store.
         own_site: The worker's site.
         roots: The directories on the host in which jobs may have inputs, or None if they may be anywhere.
+        owner: The `SiteFiles.owner` of the worker.
     """
 
     is_local = False
 
     def __init__(
         self, call: Callable[..., Awaitable[Any]], site: SiteLayout, name: str, *, store_name: str,
-        own_site: SiteLayout, roots: Sequence[str] | None,
+        own_site: SiteLayout, roots: Sequence[str] | None, owner: str = "",
     ) -> None:  # fmt: skip
         self.site, self.name, self._connection = site, name, StoreConnection(call)
-        self._store_name, self._own_site, self._roots = store_name, own_site, roots
+        self._store_name, self._own_site, self._roots, self._owner = store_name, own_site, roots, owner
 
     def get_store(self, project: str) -> SshContentStore:
         return SshContentStore(self._connection, project, self._store_name)
 
     def _list_roots(self) -> list[str] | None:
         return None if self._roots is None else expand_roots(self._roots)
+
+    async def survey_site(self, project: str) -> SiteSurvey:
+        survey = await self._connection.call(_SURVEY, "survey_site", project=project, owner=self._owner)
+        return survey._replace(runs=[*filter(is_run_id, survey.runs)])
+
+    async def clean_site(self, plan: SiteCleanupPlan) -> SiteCleanupResult:
+        return await self._connection.call(_CLEANUP, "clean_site", plan=plan)
 
     async def match_paths(self, pattern: str) -> list[str]:
         return await self._connection.call(_NAMES, "match_paths", pattern=pattern, roots=self._list_roots())
@@ -266,7 +276,9 @@ class SshJobHost:
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         inputs, support = ([entry[:-1] for entry in entries] for entries in (plan.inputs, plan.support))
         fields = plan._replace(inputs=inputs, support=support)  # type: ignore[arg-type]
-        missing = {*await self._connection.call(_NAMES, "fill", ref=ref, project=project, plan=fields)}
+        missing = {
+            *await self._connection.call(_NAMES, "fill", ref=ref, project=project, plan=fields, owner=self._owner)
+        }
         if missing and not missing <= {entry.key for entry in (*plan.inputs, *plan.support) if entry.path[0] != "/"}:
             raise ProtocolError("the remote host has requested a file that is not an input of the job")
         return missing
@@ -295,7 +307,7 @@ class SshJobHost:
             )
 
     async def remove(self, ref: AttemptRef) -> None:
-        with suppress(OSError):  # The periodic cleanup removes anything that is left.
+        with suppress(OSError):  # The collector removes anything that is left.
             await self._connection.call(_ANYTHING, "remove", ref=ref)
 
 

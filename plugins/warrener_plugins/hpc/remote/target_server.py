@@ -27,7 +27,8 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry
 from warrener.files.workspace import Workspace, WorkspacePlan, open_store
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
-from warrener.fs.site_layout import SiteLayout
+from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
+from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, register_owner, survey_site
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
@@ -204,8 +205,9 @@ class _TargetRpcHandler(StoreRpcHandler):
         forbidden = (self._site.root.resolve(),)
         return LocalAccess(tuple(map(Path, roots)), forbidden=forbidden, setting="WARRENER_STAGE_SFTP")
 
-    async def fill(self, ref: list[Any], project: str, plan: list[Any]) -> Any:
+    async def fill(self, ref: list[Any], project: str, plan: list[Any], owner: str) -> Any:
         def fill() -> list[str]:
+            register_owner(self._site, owner)
             with self._open_workspace(ref, project) as workspace:
                 try:
                     return [*workspace.fill(WorkspacePlan.from_json(plan))]
@@ -214,6 +216,15 @@ class _TargetRpcHandler(StoreRpcHandler):
                     raise
 
         return await self._run(fill)
+
+    async def survey_site(self, project: str, owner: str) -> Any:
+        survey = await self._run(survey_site, self._site, project, owner)
+        if (self._site.root / SITE_ID_FILE).exists():
+            survey.other_owners.append("a site that has workers of its own")
+        return survey
+
+    async def clean_site(self, plan: list[Any]) -> Any:
+        return await self._run(clean_site, self._site, SiteCleanupPlan(*plan))
 
     async def collect(self, ref: list[Any], project: str) -> Any:
         return await self._run(self._use_workspace, ref, project, Workspace.collect)

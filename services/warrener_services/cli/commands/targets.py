@@ -1,4 +1,4 @@
-"""`warrener admin targets`: check, clean and log in to the targets on which jobs run."""
+"""`warrener admin targets`: check and log in to the targets on which jobs run."""
 
 from __future__ import annotations
 
@@ -9,15 +9,6 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import create_group
-from warrener_services.cli.commands.clean import (
-    DryRunOption,
-    KeepFreeOption,
-    MaxSizeOption,
-    OlderThanOption,
-    YesOption,
-    clean_site,
-    parse_retention,
-)
 from warrener_services.cli.local_settings import read_settings
 from warrener_services.cli.options import (
     JsonOption,
@@ -38,14 +29,11 @@ _EPILOG = """
 [bold]On a worker's host, with the worker's settings[/bold]
   warrener admin targets trust
   warrener admin targets check --job
-  warrener admin targets clean --dry-run
 
 Workflows refer to the entries of the targets file: [bold]{application: gromacs, target: hpc}[/bold].
 """
 
-targets = create_group(
-    "Check, clean and log in to the machines and clusters that run jobs.", _EPILOG, has_default=False
-)
+targets = create_group("Check and log in to the machines and clusters that run jobs.", _EPILOG, has_default=False)
 
 
 OwnTargetArgument = Annotated[
@@ -114,28 +102,6 @@ def check(
     settings = apply_worker_name(_load_target_settings(name, profile), is_own="://" in (name or ""))
     found = check_target(settings, job_timeout_s=within_s if job else None)
     raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
-
-
-@targets.command("clean")
-def clean(
-    name: OwnTargetArgument = None,
-    *,
-    older_than: OlderThanOption = None,
-    keep_free: KeepFreeOption = None,
-    max_size: MaxSizeOption = None,
-    dry_run: DryRunOption = False,
-    profile: ProfileOption = None,
-    as_json: JsonOption = False,
-    yes: YesOption = False,
-) -> None:
-    """Delete old run directories and cached files on this worker's target.
-
-    Example: warrener admin targets clean --older-than 30d --dry-run
-    """
-    retention = parse_retention(older_than, keep_free, max_size)
-    clean_site(
-        _load_target_settings(name, profile), retention, place="target", dry_run=dry_run, as_json=as_json, yes=yes
-    )
 
 
 def _load_target_settings(name: str | None, profile: str | None) -> Settings:

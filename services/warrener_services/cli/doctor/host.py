@@ -27,7 +27,6 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.sizes import format_size
 from warrener.files.local_access import LocalAccess, get_fixed_part
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
-from warrener.maintenance.site_cleanup import CleanupStoppedError
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
 
@@ -330,27 +329,31 @@ async def check_site_usage(settings: Settings) -> list[DoctorFinding]:
     return [ok("site usage", f"{usage}; {_format_retention(settings)}")]
 
 
+class _MeasurementTimeoutError(Exception):
+    pass
+
+
 def _format_disk_usage(root: Path, directory: str, noun: str) -> str:
     """Describe the disk usage of a directory, giving a lower bound if measuring takes more than two seconds."""
     deadline_s, usage = time.monotonic() + _MEASURE_TIMEOUT_S, DiskUsage()
 
     def step() -> None:
         if time.monotonic() > deadline_s:
-            raise CleanupStoppedError
+            raise _MeasurementTimeoutError
 
     try:
         number = sum(not path.name.startswith(".") for path in (root / directory).iterdir())
         measure_disk_usage(root, directory, usage, step)
     except FileNotFoundError:
         number = 0
-    except CleanupStoppedError:
+    except _MeasurementTimeoutError:
         return f"more than {format_size(usage.size_bytes)} in {number:,} {noun}s"
     return f"{format_size(usage.size_bytes)} in {number:,} {noun}{'s' * (number != 1)}"
 
 
 def _format_retention(settings: Settings) -> str:
-    when = settings.run_dir_retention or "30 days, once the disk is nearly full"
+    when = settings.run_dir_retention or "their runs have left the database"
     return (
-        f"unneeded directories are removed after {when} (WARRENER_RUN_DIR_RETENTION, "
+        f"unused files are deleted by `warrener clean`, or after {when} (WARRENER_RUN_DIR_RETENTION, "
         "unless overridden in `warrener admin get settings`)"
     )

@@ -33,8 +33,7 @@ from warrener_services.gateway.middleware.request_guard import (
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _UNRECORDED_POSTS = frozenset(
-    f"{API_PREFIX}/{path}"
-    for path in ("runs/results", "runs/completions", "dry-runs", "uploads/missing", "uploads/chunks")
+    f"{API_PREFIX}/{path}" for path in ("runs/results", "dry-runs", "uploads/missing", "uploads/chunks")
 )
 """These are not recorded. An upload has no effect before the request that completes it, which is."""
 _OIDC_CALLBACK_PATH = f"{LOGIN_PATH}/oidc/callback"

@@ -100,7 +100,6 @@ _FOREIGN_ORIGIN = "the request did not come from a page of this gateway; behind 
 _NO_CSRF_TOKEN = "the page belongs to an earlier session, or the header X-CSRF-Token is missing; reload the page"  # noqa: S105
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
 _RESULTS_PATH = f"{API_PREFIX}/runs/results"
-_LONG_POLL_PATHS = (_RESULTS_PATH, f"{API_PREFIX}/runs/completions")
 _NO_JSON = "unsupported content type; send the body with Content-Type: application/json"
 
 
@@ -265,7 +264,7 @@ class RequestGuardMiddleware:
         except PermissionsLostError as error:
             await response.abort(error)
             return
-        if scope["method"] == "GET" or get_route_path(scope) in _LONG_POLL_PATHS:
+        if scope["method"] == "GET" or get_route_path(scope) == _RESULTS_PATH:
             await run_while_permitted(self._app(scope, receive, response), caller, look_up, response.abort)
         else:  # A change that has begun is completed.
             await self._app(scope, receive, send)

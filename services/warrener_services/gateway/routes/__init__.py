@@ -39,6 +39,7 @@ ROUTE_MODULES = {
     "datasets": r"announcements|retractions|checks|dataset",
     "events": r"sources|signals|hooks|callbacks",
     "users": r"me$|me/|users|tokens|projects",
+    "cleanups": r"cleanups",
     "cache": r"cache",
     "subscriptions": r"subscriptions",
     "login": r"login$",

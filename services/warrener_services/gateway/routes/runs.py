@@ -15,7 +15,6 @@ from warrener.api.runs import (
     ArchivedRunView,
     BulkCommandRequest,
     BulkCommandResult,
-    BulkRunsRequest,
     PollResultsRequest,
     RunDetailView,
     RunPage,
@@ -36,9 +35,7 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import MAX_TAGS, ProjectText, TagText
-from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener.workflows.spec.params import parse_params
 from warrener_services.gateway.audit import add_audit_project
@@ -439,13 +436,6 @@ async def _submit_bulk_command(
     if shards := {get_run_shard(result.run) for result in results if not result.problem}:
         gateway.wake(shards)
     return results
-
-
-@router.post("/runs/completions", summary="Get the completion status of several runs")
-async def list_run_completions(request: BulkRunsRequest, gateway: GatewayDep) -> list[RunCompletionStatus]:
-    """Return the completion status of each of the given runs. Runs that were archived or purged are omitted."""
-    runs = await _resolve_run_ids(gateway, request.runs)
-    return await gateway.read(lambda tx: load_run_statuses(tx, runs, gateway.clock.now()))
 
 
 @router.post("/runs/results", summary="Wait for the results of runs")

@@ -125,7 +125,7 @@ class PoolConsumer:
 
     async def _handle_requests(self, pool: str, deliveries: Sequence[BrokerDelivery]) -> None:
         accepted, _ = self._authenticate(pool, deliveries)
-        await self._requests.handle(accepted, pool, self.get_pools())
+        await self._requests.handle(accepted, pool)
         if len(deliveries) == _REQUEST_PREFETCH:
             await asyncio.sleep(_REQUEST_PAUSE_S)
 

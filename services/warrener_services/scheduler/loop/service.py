@@ -120,7 +120,7 @@ class SchedulerService:
         self._wakeup = asyncio.Event()
         self._retention = RetentionCleaner(store, self._clock, get_retention)
         self._event_processing = EventProcessorLoop(self._engine, store, broker, self._clock, config)
-        self._requests = WorkerRequestHandler(broker, store, self._clock, config, self._on_queue_lost)
+        self._requests = WorkerRequestHandler(broker, self._clock, config, self._on_queue_lost)
         self._planning_runner = planning_runner or create_inline_runner(store)
         self.metrics, self._export_spans = SchedulerMetrics(), export_spans
 

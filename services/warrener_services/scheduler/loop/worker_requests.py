@@ -1,4 +1,4 @@
-"""Answers the requests of workers that need no tick: for their queues, and for the status of runs at their sites.
+"""Answers the requests of workers for their queues, which need no tick.
 
 A request that fails goes unanswered, and the worker repeats it.
 """
@@ -19,11 +19,7 @@ from warrener.core.clock import Clock
 from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, InvalidMessageError, UnavailableError
 from warrener.core.ids import new_token
 from warrener.core.task_queues import get_kind_queues, get_worker_queue
-from warrener.db.base import Store, Transaction
-from warrener.db.rows.pools import PoolDirectory
-from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import MessageBody, decode
-from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
 from warrener.messages.heartbeats import QueueRequest, QueuesDeclared
 from warrener.runtime.messaging import build_inbox_message
 from warrener_services.scheduler.config import SchedulerConfig
@@ -42,28 +38,24 @@ class WorkerRequestHandler:
     def __init__(
         self,
         broker: Broker,
-        store: Store,
         clock: Clock,
         config: SchedulerConfig,
         on_queue_lost: Callable[[str, datetime], None],
     ) -> None:
         """Create the handler. `on_queue_lost` receives each dispatch queue that was missing, and when it was."""
-        self._broker, self._store, self._clock, self._config = broker, store, clock, config
+        self._broker, self._clock, self._config = broker, clock, config
         self._on_queue_lost = on_queue_lost
         # For each pool, the requested queues that may still exist, with their lifetimes in seconds.
         self._requested: dict[str, TLRUCache[str, float]] = {}
         self._recent_warnings: TTLCache[str, None] = TTLCache(math.inf, _WARNING_INTERVAL_S, _get_loop_time)
 
-    async def handle(self, deliveries: Sequence[BrokerDelivery], pool: str, pools: PoolDirectory) -> None:
+    async def handle(self, deliveries: Sequence[BrokerDelivery], pool: str) -> None:
         """Answer a batch of one pool's requests."""
         for delivery in deliveries:
             try:
-                request = decode(delivery.kind, delivery.body, QueueRequest, RunCompletionRequest)
+                request = decode(delivery.kind, delivery.body, QueueRequest)
                 check_worker_name(request, pool)
-                if isinstance(request, QueueRequest):
-                    await self._declare_queues(request, pool)
-                elif isinstance(request, RunCompletionRequest):
-                    await self._send_run_completions(request, pool, pools)
+                await self._declare_queues(request, pool)
             except (InvalidMessageError, ForgedMessageError, UnavailableError) as error:
                 if pool not in self._recent_warnings:
                     self._recent_warnings[pool] = None
@@ -90,13 +82,6 @@ class WorkerRequestHandler:
             )
         for queue in queues:
             requested[queue.name] = math.inf if queue.expires is None else queue.expires.total_seconds()
-
-    async def _send_run_completions(self, request: RunCompletionRequest, pool: str, pools: PoolDirectory) -> None:
-        def load(tx: Transaction) -> list[RunCompletionStatus]:
-            return load_run_statuses(tx, request.runs, self._clock.now(), lambda project: pools.serves(pool, project))
-
-        completions, kid = await self._store.read(load), self._config.keys.signer.kid
-        await self._reply(request.worker, RunCompletionResponse(kid=kid, token=request.token, completions=completions))
 
     async def _reply(self, worker: str, body: MessageBody) -> None:
         message_id, signer = new_token(self._config.rng), self._config.keys.signer

@@ -1,0 +1,67 @@
+"""SQL queries for the manifests that the database refers to, from which the collector starts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from datetime import datetime
+from typing import NamedTuple
+
+from sqlalchemy import func, select
+
+from warrener.core.ids import RunId
+from warrener.db.queries.base import BaseQueries
+from warrener.db.queries.run_commands import has_pending_command
+from warrener.db.tables import IS_IN_FLIGHT, deployed, runs, tasks, workflows
+
+
+class RunSummary(NamedTuple):
+    """The fields of a `RunRow` that decide whether its files are kept, and the `package` of its definition."""
+
+    id: RunId
+    workflow: str
+    state: str
+    parent: RunId | None
+    continues: RunId | None
+    site: str | None
+    accepted_at: datetime
+    finished_at: datetime | None
+    package: str | None
+    has_pending_command: bool
+
+    @property
+    def is_active(self) -> bool:
+        return self.finished_at is None or self.has_pending_command
+
+
+class FileReferenceQueries(BaseQueries):
+    """These queries read all runs of a project, so call them infrequently. They ignore `visible_projects`."""
+
+    def list_projects(self) -> list[str]:
+        """Return the projects that have runs."""
+        return [*self._connection.scalars(select(runs.c.project).distinct())]
+
+    def list_runs(self, project: str) -> list[RunSummary]:
+        query = select(*runs.c[RunSummary._fields[:-2]], workflows.c.package, has_pending_command())
+        query = query.outerjoin_from(runs, workflows, workflows.c.digest == runs.c.digest)
+        return self._fetch_all(RunSummary, query.where(runs.c.project == project))
+
+    def find_known_runs(self, ids: Collection[str]) -> set[str]:
+        """Return those of some runs that any project has."""
+        return {*self._connection.scalars(select(runs.c.id).where(self._is_in(runs.c.id, ids)))}
+
+    def iter_task_files(self, ids: Collection[str]) -> Iterator[tuple[RunId, str | None, str | None]]:
+        """Yield `run`, `files` and `wait_state` of those tasks of some runs that may refer to manifests."""
+        has_manifests = tasks.c.files.is_not(None) | tasks.c.wait_state.contains('"merged_', autoescape=True)
+        query = select(*tasks.c["run", "files", "wait_state"]).where(self._is_in(tasks.c.run, ids), has_manifests)
+        yield from self._connection.execute(query).tuples()
+
+    def list_deployed_packages(self, project: str) -> set[str]:
+        """Return the uploads of all versions of a project's deployments."""
+        query = select(workflows.c.package).join_from(deployed, workflows, workflows.c.digest == deployed.c.digest)
+        found = self._connection.scalars(query.where(deployed.c.schedule.startswith(f"{project}/", autoescape=True)))
+        return {package for package in found if package}
+
+    def get_oldest_dispatch_time(self, project: str) -> datetime | None:
+        """Return when the oldest of a project's attempts in flight was dispatched."""
+        query = select(func.min(tasks.c.dispatched_at)).where(IS_IN_FLIGHT, tasks.c.project == project)
+        return self._connection.scalar(query)

@@ -1,0 +1,244 @@
+"""Decides which runs keep their files, and has `warrener.maintenance.collector` delete the rest."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from functools import partial
+from operator import attrgetter
+
+import structlog
+
+from warrener.api.run_files import CleanupView, FreedSpaceView
+from warrener.config.dynamic import get_effective_settings
+from warrener.config.settings import Settings
+from warrener.core.errors import WarrenerError
+from warrener.core.field_types import MAX_INT32
+from warrener.core.ids import RunId
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import get_job_queue, get_queue_target
+from warrener.core.timezones import MIN_DATETIME
+from warrener.db.base import Transaction
+from warrener.db.queries.file_references import RunSummary
+from warrener.db.rows.workers import WorkerRow
+from warrener.events.journal import EventJournal
+from warrener.files.manifest import NO_TASK
+from warrener.maintenance.collector import register_bucket_owner
+from warrener.maintenance.site_cleanup import RunVerdict
+from warrener.messages.files import UNKNOWN_MANIFEST, Layer, parse_task_files
+from warrener.messages.run_files import CleanupOrder, RunFileResponse
+from warrener.scheduling.wait_state import parse_wait_state
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
+
+_CLOCK_MARGIN = timedelta(seconds=10)
+_AUTOMATIC_MARGIN = timedelta(days=1)
+_MIN_INTERVAL_S, _MAX_INTERVAL_S = 60.0, 6 * 3600.0
+
+log = structlog.get_logger(__name__)
+
+
+def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
+    """Return the unfinished runs, each workflow's latest and latest successful runs, and the runs that those need.
+
+    A rerun makes an old run the one that has finished last, so both the start and the end count.
+    """
+    by_id, kept = {run.id: run for run in runs}, {run.id for run in runs if run.is_active}
+    finished = [run for run in runs if run.parent is None and run.finished_at is not None]
+    for candidates in (finished, [run for run in finished if run.state == RunState.SUCCEEDED]):
+        for time in ("accepted_at", "finished_at"):
+            kept.update({run.workflow: run.id for run in sorted(candidates, key=attrgetter(time))}.values())
+
+    def get_root(run: RunSummary) -> RunId:
+        return get_root(by_id[run.parent]) if run.parent in by_id else run.id
+
+    # A linked run takes results from the run that it continues, until all of its own tasks have succeeded.
+    incomplete = (run for run in map(by_id.__getitem__, kept) if run.is_active or run.state != RunState.SUCCEEDED)
+    roots = {get_root(by_id[run]) for run in (*kept, *(run.continues for run in incomplete)) if run in by_id}
+    return {run.id for run in runs if get_root(run) in roots}
+
+
+@dataclass
+class _Roots:
+    """What the database refers to at one moment.
+
+    Attributes:
+        spared_at: The time from which new contents may belong to attempts that have not been committed.
+        runs: All runs of the project.
+        kept: The runs that keep their files.
+        manifests: The manifests of those runs, and of the cache entries that are kept.
+        required: The outputs of the runs of `select_kept_runs`, each with one such run.
+        uploads: The uploads of the kept runs and of deployments.
+        cache_keys: The cache entries whose files are not kept.
+    """
+
+    spared_at: datetime
+    runs: dict[RunId, RunSummary]
+    kept: set[RunId]
+    manifests: set[str] = field(default_factory=set)
+    required: dict[str, RunId] = field(default_factory=dict)
+    uploads: set[str] = field(default_factory=set)
+    cache_keys: list[str] = field(default_factory=list)
+
+    def judge(self, found: Iterable[RunId], known: set[str]) -> dict[RunId, RunVerdict]:
+        """Return the verdicts on some runs, of which the database has `known`."""
+        verdicts: dict[RunId, RunVerdict] = {}
+        for run in found:
+            if run in self.runs and not self.runs[run].is_active:
+                verdicts[run] = "finished" if run in self.kept else "expired"
+            elif run not in known:
+                verdicts[run] = "unknown"
+        return verdicts
+
+
+def _load_roots(project: str, now: datetime, keep_since: datetime, tx: Transaction) -> _Roots:
+    runs = tx.file_references.list_runs(project)
+    essential, dispatched_at = select_kept_runs(runs), tx.file_references.get_oldest_dispatch_time(project)
+    spared_at = min(now, dispatched_at or now) - _CLOCK_MARGIN if any(run.is_active for run in runs) else now
+    kept = essential | {run.id for run in runs if run.finished_at and run.finished_at > keep_since}
+    roots = _Roots(spared_at, {run.id: run for run in runs}, kept)
+    roots.uploads = {run.package for run in runs if run.package and run.id in kept}
+    roots.uploads |= tx.file_references.list_deployed_packages(project)
+    for run, text, wait_state in tx.file_references.iter_task_files(kept):
+        files = parse_task_files(text)
+        roots.manifests.update((files.outputs, files.inputs))
+        if wait_state and '"merged_' in wait_state:
+            state = parse_wait_state(wait_state)
+            roots.manifests.update(one.manifest for one in (state.merged_inputs, state.merged_outputs) if one)
+        if run in essential and files.outputs not in ("", UNKNOWN_MANIFEST):
+            roots.required[files.outputs] = run
+    for entry in tx.events.results.find(MAX_INT32, project=project):
+        files = parse_task_files(entry.files)
+        if entry.used_at > keep_since or entry.holder_run in kept:
+            roots.manifests.update((files.outputs, files.inputs))
+        elif entry.output is not None and not {files.outputs, files.inputs} - {""} <= roots.manifests:
+            roots.cache_keys.append(entry.key)
+    roots.manifests.discard("")
+    return roots
+
+
+async def clean_project(
+    gateway: GatewayContext, project: str, keep_since: datetime, *, is_dry_run: bool = False, force: bool = False,
+    margin: timedelta = timedelta(),
+) -> CleanupView:  # fmt: skip
+    """Delete a project's unused files everywhere, and return what they took.
+
+    Args:
+        gateway: The gateway.
+        project: The project.
+        keep_since: Runs that have finished after this time keep their files too.
+        is_dry_run: Whether to measure only.
+        force: Whether to delete contents although the manifest of a kept run is missing.
+        margin: Contents that are this much older than the attempts in flight are spared too.
+    """
+
+    def release(journal: EventJournal) -> _Roots:  # No task gets a cache hit between the decision and the deletion.
+        roots = load(journal.tx)
+        journal.rows.results.delete(roots.cache_keys)
+        return roots
+
+    client, now = SiteFileClient(gateway, project), gateway.clock.now()
+    load = partial(_load_roots, project, now, keep_since)
+    roots = await gateway.read(load)
+    if roots.cache_keys and not is_dry_run:
+        roots = await gateway.write_journal(release)
+    transact = gateway.read if is_dry_run else gateway.write
+    sizes = await transact(lambda tx: tx.uploads.delete_unused(project, roots.uploads, now, is_dry_run=is_dry_run))
+    freed = {("the database", "uploads"): (len(sizes), sum(sizes))} if sizes else {}
+    owners, warnings, errors = sorted({*roots.required.values()}), list[str](), list[str]()
+    numbers = {run: n for n, run in enumerate(owners)}
+
+    async def sweep(task_queue: str, worker: WorkerRow | None) -> RunFileResponse:
+        survey = await client.request(None, task_queue, only=worker, action="survey")
+        if survey.error:
+            return survey
+        known = await gateway.read(lambda tx: tx.file_references.find_known_runs(survey.runs))
+        order = CleanupOrder(
+            runs=roots.judge(survey.runs, known),
+            decided_s=now.timestamp(),
+            spared_s=(roots.spared_at - margin).timestamp(),
+            installation=gateway.installation,
+            is_dry_run=is_dry_run,
+        )
+        layers = [Layer(CleanupOrder.UPLOAD, digest) for digest in roots.uploads]
+        for digest in roots.manifests:
+            run = None if force else roots.required.get(digest)
+            is_here = run is not None and (worker is None or roots.runs[run].site == worker.site)
+            layers.append(Layer(NO_TASK if run is None else numbers[run], digest, is_here))
+        packed = await asyncio.to_thread(client.pack, layers)
+        return await client.request(None, task_queue, only=worker, action="clean", layers=packed, cleanup=order)
+
+    recipients = await _list_recipients(gateway, project)
+    if not recipients:
+        errors.append("only a job worker can delete stored files, but none is responding; see `warrener workers`")
+    for task_queue, worker in recipients:
+        try:
+            response = await sweep(task_queue, worker)
+        except NoWorkerError:
+            response = RunFileResponse(error="it does not respond")
+        freed = {(one.place, one.kind): (one.items, one.size_bytes) for one in response.freed} | freed
+        if response.error:
+            where = f"worker {worker.name}" if worker else f"target {get_queue_target(task_queue) or 'local'}"
+            errors.append(f"cannot clean up for the {where}: {response.error}")
+        errors += response.problems
+        warnings += response.warnings
+        warnings += (
+            f"kept the stored files, because a list of the outputs of run {owners[n]} is missing; if that run's files "
+            "are lost anyway, use `warrener clean --force`"
+            for n in response.tasks
+            if 0 <= n < len(owners)
+        )
+    return CleanupView(
+        kept_runs=len(roots.kept),
+        cache_entries=len(roots.cache_keys),
+        items=[
+            FreedSpaceView(place=place, kind=kind, count=count, size_bytes=size_bytes)
+            for (place, kind), (count, size_bytes) in sorted(freed.items())
+        ],
+        warnings=[*dict.fromkeys(warnings)],
+        errors=[*dict.fromkeys(errors)],
+    )
+
+
+async def _list_recipients(gateway: GatewayContext, project: str) -> list[tuple[str, WorkerRow | None]]:
+    """Return a task queue of each target of a local server, and one job worker for each other directory and target."""
+    recipients: dict[object, tuple[str, WorkerRow | None]] = {}
+    if gateway.local_server is not None:
+        for queue in map(get_job_queue, (None, *sorted(gateway.local_server.targets))):
+            recipients[queue] = queue, None
+    if gateway.local_access is None:
+        now = gateway.clock.now()
+        for worker in await gateway.read(lambda tx: tx.workers.list_serving(project, now)):
+            if worker.kind == TaskKind.JOB and worker.is_responsive(now):
+                has_own_disk = worker.site_dir_id.startswith("0" * 12)  # See `get_run_location_id`.
+                place = (worker.site, worker.site_dir_id, worker.host if has_own_disk else "", *worker.task_queues)
+                recipients[place] = "", worker
+    return [*recipients.values()]
+
+
+async def clean_periodically(gateway: GatewayContext, settings: Settings) -> None:
+    """Delete the files of runs that have left the database or are older than `run_dir_retention`, until cancelled."""
+    if gateway.files is not None and gateway.files.stores.storage is not None:
+        with suppress(OSError):
+            await register_bucket_owner(gateway.files.stores.storage, gateway.installation)
+    while True:
+        retention = get_effective_settings(settings).run_dir_retention
+        interval_s = min(_MAX_INTERVAL_S, max(_MIN_INTERVAL_S, (retention or timedelta.max).total_seconds() / 24))
+        await asyncio.sleep(interval_s * gateway.rng.uniform(0.5, 1))
+        current = get_effective_settings(settings)
+        if (retention := current.run_dir_retention) is None and current.run_retention is None and gateway.local_server:
+            continue  # It would log in to every target that its user has ever used.
+        keep_since = MIN_DATETIME if retention is None else gateway.clock.now() - retention
+        margin = min(_AUTOMATIC_MARGIN, retention or _AUTOMATIC_MARGIN)
+        with suppress(WarrenerError):
+            # A gateway with an empty database deletes nothing, because that may be the wrong one.
+            for project in await gateway.read(lambda tx: tx.file_references.list_projects()):
+                done = await clean_project(gateway, project, keep_since, margin=margin)
+                for item in done.items:
+                    log.info("deleted unused files", project=project, **item.model_dump())
+                for problem in (*done.warnings, *done.errors):
+                    log.warning("cleanup is incomplete", project=project, reason=problem)

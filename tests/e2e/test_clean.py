@@ -1,0 +1,117 @@
+"""`warrener clean` in projects without a running server, with jobs on this machine and on a real SSH host."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.test_target_flag import Project, project
+from tests.support.waiting import wait_until_sync
+
+__all__ = ["project"]
+pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]
+
+TASKS = {
+    "a": {"inputs": "in.txt", "outputs": "a.txt", "shell": "sed s/^/a/ in.txt >a.txt; echo a >>$HOME/executed"},
+    "b": {"inputs": "a.txt", "outputs": "b.txt", "shell": "sed s/^/b/ a.txt >b.txt; ! grep -q fail a.txt"},
+}
+
+
+def run(project: Project, text: str, *options: str) -> str:
+    """Run the workflow with an input, and return the ID of the run."""
+    project.run("sh", "-c", f"echo {text} >in.txt")
+    project.write("w.yaml", publish=["b.txt"], tasks=TASKS)
+    project.run("warrener", "run", "w.yaml", *options, exit_code=int("fail" in text))
+    return query(project, "SELECT id FROM runs ORDER BY accepted_at")[-1]
+
+
+def query(project: Project, sql: str) -> list[str]:
+    project.wait_for_server_exit()
+    with closing(sqlite3.connect(f"file:{project.directory}/.warrener/warrener.db?immutable=1", uri=True)) as database:
+        return [value for (value,) in database.execute(sql)]
+
+
+def read_store(site: Path) -> set[str]:
+    """Return the texts in a store other than manifests, after verifying all contents."""
+    contents = {path.name: path.read_bytes() for path in site.glob("store/default/*/*")}
+    assert [name for name, data in contents.items() if hashlib.sha256(data).hexdigest() != name] == []
+    return {data.decode().strip() for data in contents.values() if not data.startswith(b"[")}
+
+
+def test_only_the_latest_and_the_latest_successful_run_keep_their_files(project: Project) -> None:
+    site = project.directory / ".warrener/site"
+    old, _, succeeded, failed = (run(project, text) for text in ("1", "fail2", "3", "fail4"))
+    project.run("sh", "-c", f"echo mine >{site}/runs/{old}/notes; echo part >{site}/store/default/incoming/x")
+    before = sorted(site.rglob("*"))
+    assert "use --yes" in project.run("sh", "-c", "python -m warrener_services.cli clean </dev/null", exit_code=2)
+    assert "Would delete" in project.run("warrener", "clean", "--dry-run")
+    assert sorted(site.rglob("*")) == before
+
+    project.run("warrener", "clean", "--yes")
+    assert read_store(site) == {"a3", "ba3", "afail4"}
+    kept = query(project, f"SELECT files FROM tasks WHERE files IS NOT NULL AND run IN ('{succeeded}', '{failed}')")
+    manifests = {digest for files in kept for digest in json.loads(files)[::2] if digest}
+    assert {path.name for path in site.glob("store/default/*/*") if path.read_text().startswith("[")} == manifests
+    assert [path.name for path in site.glob("failed/*")] == [failed]
+    assert [path.name for path in (site / "runs" / old).rglob("*") if path.is_file()] == ["notes"]
+    assert (project.read_lines("results/b.txt"), project.read_lines("in.txt")) == (["ba3"], ["fail4"])
+    assert "Nothing to delete" in project.run("warrener", "clean", "--yes")
+
+    assert "no longer stored" in project.run("warrener", "runs", "download", old, "b.txt", exit_code=1)
+    run(project, "3")
+    assert len(project.read_lines("executed")) == 4
+    project.run("sh", "-c", "echo 1 >in.txt")
+    assert "2 to run, 0 cached" in project.run("warrener", "run", "w.yaml", "--dry-run")
+    project.run("warrener", "rerun", old, "--from", "b", "--watch")
+    assert project.run("warrener", "runs", "download", old, "b.txt", "--output", "-").strip() == "ba1"
+
+
+def test_missing_manifest_of_a_kept_run_spares_all_contents(project: Project) -> None:
+    site = project.directory / ".warrener/site"
+    run(project, "1")
+    latest = run(project, "2")
+    digest = json.loads(query(project, f"SELECT files FROM tasks WHERE run = '{latest}' AND name = 'b'")[0])[0]
+    (site / "store/default" / digest[:2] / digest).unlink()
+    assert f"outputs of run {latest} is missing" in project.run("warrener", "clean", "--yes")
+    assert read_store(site) == {"a1", "ba1", "a2", "ba2"}
+    project.run("warrener", "clean", "--yes", "--force")
+    assert read_store(site) == {"a2"}
+
+
+def test_uncached_run_survives_cleanups_at_any_moment(project: Project) -> None:
+    run(project, "1")
+    run(project, "2")
+    steps = {
+        f"t{n}": {"needs": [f"t{n - 1}"] * (n > 0), "shell": f"echo a1 >{n}.txt; cat *.txt >all; sleep 0.3"}
+        for n in range(12)
+    }
+    project.write("long.yaml", workflow="long", publish=["all"], tasks=steps)
+    with project.start("warrener", "run", "long.yaml") as process:
+        wait_until_sync(lambda: any(project.directory.glob(".warrener/site/work/*")), timeout_s=60)
+        while process.poll() is None:
+            project.run("warrener", "clean", "--yes")
+        assert process.returncode == 0, process.communicate()[0]
+    assert project.read_lines("results/all") == ["a1"] * 12
+
+
+def test_remote_store_is_collected_unless_another_project_shares_it(project: Project) -> None:
+    remote = project.remote_home / "jobs"
+    target = ("--target", f"ssh://HPC{remote}")
+    for text in ("fail1", "2", "3"):
+        run(project, text, *target)
+    project.run("warrener", "clean", "--yes")
+    assert read_store(remote) == {"3", "a3", "ba3"}
+    assert [*remote.glob("failed/*")] == []
+
+    project.run("mkdir", "other")
+    other = Project(project.directory / "other", project.remote_home, project.env | {"WARRENER_STATE": "state"})
+    other.write("w.yaml", tasks={"t": {"outputs": "x", "shell": "echo other >x"}})
+    other.run("warrener", "run", "w.yaml", *target)
+    assert "shared with the project in" in project.run("warrener", "clean", "--yes")
+    assert "shared with the project in" in other.run("warrener", "clean", "--yes")
+    assert read_store(remote) == {"3", "a3", "ba3", "other"}
