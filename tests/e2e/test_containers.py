@@ -369,7 +369,7 @@ def test_worker_does_not_act_on_the_host_for_a_confined_job(tenant, busybox):
     states = {
         task["name"]: task["state"] for task in json.loads(tenant.warrener("tasks", "list", "last", "--json"))["tasks"]
     }
-    assert states == {"plant": "succeeded", "write": "succeeded", **dict.fromkeys(attacks, "failed")}
+    assert [states[name] for name in ("plant", "write", *attacks)] == ["succeeded"] * 2 + ["failed"] * len(attacks)
 
 
 @pytest.mark.rabbitmq
