@@ -1,4 +1,4 @@
-"""`warrener clean` in projects without a running server, with jobs on this machine and on a real SSH host."""
+"""`warrener clean` in projects without a running server, on a real SSH host, and on shared servers."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.test_target_flag import Project, project
+from tests.reference.files.installation import Installation, Options
 from tests.support.waiting import wait_until_sync
 
 __all__ = ["project"]
@@ -62,13 +63,14 @@ def test_only_the_latest_and_the_latest_successful_run_keep_their_files(project:
     assert (project.read_lines("results/b.txt"), project.read_lines("in.txt")) == (["ba3"], ["fail4"])
     assert "Nothing to delete" in project.run("warrener", "clean", "--yes")
 
-    assert "no longer stored" in project.run("warrener", "runs", "download", old, "b.txt", exit_code=1)
+    assert "no longer stored" in project.run("warrener", "runs", "download", old, "b.txt", exit_code=2)
     run(project, "3")
     assert len(project.read_lines("executed")) == 4
     project.run("sh", "-c", "echo 1 >in.txt")
     assert "2 to run, 0 cached" in project.run("warrener", "run", "w.yaml", "--dry-run")
     project.run("warrener", "rerun", old, "--from", "b", "--watch")
-    assert project.run("warrener", "runs", "download", old, "b.txt", "--output", "-").strip() == "ba1"
+    project.run("warrener", "runs", "download", old, "b.txt")
+    assert project.read_lines("b.txt") == ["ba1"]
 
 
 def test_missing_manifest_of_a_kept_run_spares_all_contents(project: Project) -> None:
@@ -85,11 +87,9 @@ def test_missing_manifest_of_a_kept_run_spares_all_contents(project: Project) ->
 
 def test_uncached_run_survives_cleanups_at_any_moment(project: Project) -> None:
     run(project, "1")
-    run(project, "2")
-    steps = {
-        f"t{n}": {"needs": [f"t{n - 1}"] * (n > 0), "shell": f"echo a1 >{n}.txt; cat *.txt >all; sleep 0.3"}
-        for n in range(12)
-    }
+    run(project, "2")  # The next run writes "a1" again, while the collector finds the old copy unused.
+    steps = {f"t{n}": {"needs": [f"t{n - 1}"] * (n > 0), "shell": f"echo a1 >{n}.part; sleep 0.3"} for n in range(12)}
+    steps["join"] = {"needs": ["t11"], "outputs": "all", "shell": "cat *.part >all"}
     project.write("long.yaml", workflow="long", publish=["all"], tasks=steps)
     with project.start("warrener", "run", "long.yaml") as process:
         wait_until_sync(lambda: any(project.directory.glob(".warrener/site/work/*")), timeout_s=60)
@@ -115,3 +115,31 @@ def test_remote_store_is_collected_unless_another_project_shares_it(project: Pro
     assert "shared with the project in" in project.run("warrener", "clean", "--yes")
     assert "shared with the project in" in other.run("warrener", "clean", "--yes")
     assert read_store(remote) == {"3", "a3", "ba3", "other"}
+
+
+@pytest.mark.parametrize("server", ["remote", pytest.param("bucket", marks=[pytest.mark.s3, pytest.mark.rabbitmq])])
+def test_shared_server_deletes_old_uploads_and_contents(server: str, tmp_path: Path) -> None:
+    def warrener(*arguments: str, exit_code: int = 0) -> str:
+        (command := installation.start(arguments, tmp_path)).wait()
+        assert command.exit_code == exit_code, command.output
+        return command.output
+
+    (tmp_path / "w.yaml").write_text(json.dumps({"workflow": "w", "publish": ["b.txt"], "tasks": TASKS}))
+    with Installation(Options(server=server)) as installation:
+        if token := installation._server_env.get("WARRENER_TOKEN"):
+            assert "needs the role maintainer" in warrener("clean", "--yes", exit_code=2)
+            installation._call("admin", "projects", "set-member", "lab", "ada", "maintainer", WARRENER_TOKEN=token)
+        for text in ("1", "2"):
+            (tmp_path / "in.txt").write_text(text)
+            warrener("run", "w.yaml")
+        warrener("clean", "--yes")
+        assert "uploads" not in warrener("clean", "--dry-run")
+        warrener("runs", "download", "last", "a.txt")
+        assert (tmp_path / "a.txt").read_text() == "a2"
+        assert "0 ran, 2 cached" in warrener("run", "w.yaml")
+        (tmp_path / "in.txt").write_text("1")
+        assert "2 ran, 0 cached" in warrener("run", "w.yaml")
+        assert (tmp_path / "results/b.txt").read_text() == "ba1"
+        items = json.loads(warrener("clean", "--yes", "--json"))["items"]
+        assert {"uploads", "stored files"} <= {item["kind"] for item in items}
+        assert any(item["place"].startswith("s3://") for item in items) == (server == "bucket")

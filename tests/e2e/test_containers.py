@@ -159,7 +159,8 @@ def test_cleanup_removes_only_unused_images_that_warrener_pulled(engine, make_us
         project.run_workflow(tasks={f"t{n}": {"environment": {"container": name}} for n, name in enumerate(names)})
 
     def clean(project: User) -> set[str]:
-        project.warrener("admin", "clean", "--older-than", "0s", "--yes")
+        project.run_workflow(tasks={"t": {"shell": "true"}})  # The latest run keeps its images.
+        project.warrener("clean", "--yes")
         return {*re.findall(r"clean-(\w+)", user.run(engine, "images", "--format={{.Repository}}"))}
 
     before = {*user.run(engine, "images", "--quiet").split()}
@@ -253,7 +254,8 @@ def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian,
     finally:
         sshd.stop()
     assert calls[0] == calls[1] == calls[2] != []
-    user.warrener("admin", "clean", "--older-than", "0s", "--yes")
+    user.run_workflow(workflow=workflow["workflow"], tasks={"t": {"shell": "true"}})  # The latest run keeps its images.
+    user.warrener("clean", "--yes")
     assert not list(user.home.rglob("image.sif"))
 
 

@@ -58,7 +58,7 @@ class SiteCleanupPlan(NamedTuple):
     """
 
     project: str
-    runs: Mapping[str, RunVerdict]
+    runs: Mapping[RunId, RunVerdict]
     decided_s: float
     spared_s: float
     code: Collection[str]
@@ -133,9 +133,9 @@ class _Cleanup:
         except OSError as error:
             self.result.errors.append(f"cannot delete {paths[0]}: {error.strerror or error}")
 
-    def clean_run(self, run: str, paths: list[Path]) -> None:
+    def clean_run(self, run: RunId, paths: list[Path]) -> None:
         site, plan = self._site, self._plan
-        view = site.get_run_dir(RunId(run), plan.project)
+        view = site.get_run_dir(run, plan.project)
         if plan.runs[run] == "finished":
             if abandoned := [path for path in paths if path.parent in (site.work_dir, site.outputs_dir)]:
                 self.delete("incomplete files", abandoned, plan.decided_s)
@@ -177,7 +177,7 @@ def delete_stale_records(site: SiteLayout, now_s: float) -> None:
 def _has_ended(run: str, used_s: float, plan: SiteCleanupPlan) -> bool:
     if run == UNKNOWN_RUN:
         return used_s < plan.spared_s - _UNRECORDED_USE_S
-    return plan.runs.get(run, "finished") != "finished" and used_s < plan.decided_s
+    return plan.runs.get(RunId(run), "finished") != "finished" and used_s < plan.decided_s
 
 
 def _remove_environment(directory: Path, uses: Mapping[str, float]) -> bool:
@@ -192,13 +192,13 @@ def _remove(paths: Iterable[Path]) -> bool:
     return True
 
 
-def _list_run_paths(site: SiteLayout, project: str) -> dict[str, list[Path]]:
-    found: dict[str, list[Path]] = {}
+def _list_run_paths(site: SiteLayout, project: str) -> dict[RunId, list[Path]]:
+    found: dict[RunId, list[Path]] = {}
     views_dir = site.get_run_dir(UNKNOWN_RUN, project).parent
     for directory in (views_dir, site.failed_dir, site.attempts_dir, site.outputs_dir, site.work_dir):
         for path in _list(directory):
             if match := _RUN_PATTERN.fullmatch(path.name):
-                found.setdefault(match[1], []).append(path)
+                found.setdefault(RunId(match[1]), []).append(path)
     return found
 
 

@@ -139,13 +139,6 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "checks": small_lists(st.fixed_dictionaries({"type": st.just("job"), "location": TEXTS, "job": JSON})),
     },
     "sensor-results/1": {"results": small_lists(st.fixed_dictionaries({"state": st.just("present"), "output": JSON}))},
-    "run-completion-request/1": {"worker": NAMES, "runs": small_lists(RUN_IDS, 0), "token": TOKENS},
-    "run-completions/1": {
-        "token": TOKENS,
-        "completions": small_lists(
-            st.fixed_dictionaries({"run": RUN_IDS, "finished_ago_s": st.none() | st.floats(0, 1e9)}), 0
-        ),
-    },
     "heartbeat/1": {
         **SENDER,
         "seq": NUMBERS,
