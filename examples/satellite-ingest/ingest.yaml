@@ -6,5 +6,5 @@ tasks:
   slope:
     for_each: data/{{ params.source }}/{granule}.npy
     inputs: data/{{ params.source }}/{{ granule }}.npy
-    outputs: slopes/{{ granule }}.npy
+    outputs: slopes/{{ params.source }}/{{ granule }}.npy
     shell: python slope.py {{ inputs }} {{ outputs }}

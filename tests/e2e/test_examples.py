@@ -144,7 +144,7 @@ def test_satellite_downlink_overtakes_reprocessing(tmp_path: Path) -> None:
     order = [job["name"] for job in sorted(granules, key=lambda job: datetime.fromisoformat(job["finished_at"]))]
     assert len(order) == 12
     assert sorted(order[:2]) == ["slope[g11]", "slope[g12]"]
-    assert 20 < np.load(example.directory / "results/slopes/g11.npy").max() < 60
+    assert 20 < np.load(example.directory / "results/slopes/downlink/g11.npy").max() < 60
 
 
 @pytest.mark.slow
