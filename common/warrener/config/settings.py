@@ -689,7 +689,6 @@ _NON_SETTING_VARIABLES = frozenset(
         "FUNCTION",
         "SIMULATIONS",
         "DEFER_TOKEN",
-        "CACHED",
         "PROGRESS",
         "LAST_PROGRESS",
         "CHECKPOINT",

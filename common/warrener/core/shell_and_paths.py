@@ -8,8 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-CACHED_ENV_VAR = "WARRENER_CACHED"
-"""The variable that is set for every job whose result is cached."""
 POSIX_SHEBANG = "#!/bin/sh\n"
 """The first line of a script that keeps running after a command has failed."""
 

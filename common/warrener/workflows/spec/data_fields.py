@@ -14,7 +14,6 @@ from typing import Annotated, Any, Literal, NamedTuple, Self
 from pydantic import AfterValidator, BaseModel, Field, ValidationError, model_validator
 
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import SECOND, get_timezone
 from warrener.core.validation_messages import (
@@ -253,7 +252,6 @@ _Condition = WorkflowRunsConditionSpec | DatasetConditionSpec | EventConditionSp
 AwaitsField = Annotated[Any, JsonSchemaTypeHint(_Condition | list[_Condition] | None)]
 """The `awaits` field of a task or a workflow, which `parse_awaits` validates."""
 DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - a variable name, not a secret
-_DATA_ENV_VARS = {"defer": (DEFER_TOKEN_ENV_VAR, "{{ defer_token }}"), "cache": (CACHED_ENV_VAR, "1")}
 _ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|WORKER)[A-Z_]*")
 
 
@@ -398,12 +396,12 @@ def find_attempt_variable(spec: Json) -> str | None:
 def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str, Json]) -> dict[str, Json]:
     """Return a task's spec with the additions that `cache` and `defer` require.
 
-    A function call gets `once: true`, and a job gets environment variables that tell it about these features.
+    A function call gets `once: true`, and a job with `defer` gets its token in an environment variable.
     """
     if kind is TaskKind.CALL and ("cache" in data or "defer" in data):
         return {**spec, "once": True}
-    if kind is TaskKind.JOB and data.keys() & _DATA_ENV_VARS and isinstance(env := spec.get("env", {}), dict):
-        return {**spec, "env": env | dict(variable for field, variable in _DATA_ENV_VARS.items() if field in data)}
+    if kind is TaskKind.JOB and "defer" in data and isinstance(env := spec.get("env", {}), dict):
+        return {**spec, "env": env | {DEFER_TOKEN_ENV_VAR: "{{ defer_token }}"}}
     return spec
 
 
