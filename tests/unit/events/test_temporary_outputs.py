@@ -159,6 +159,14 @@ def test_a_chain_is_recreated_once_for_two_readers_and_is_reported(harness: Pipe
     assert harness.begin(edited).complete() == []
 
 
+def test_files_are_recreated_once_for_a_later_job_that_only_names_them(harness: Pipelines) -> None:
+    late = step([], "late", needs=["sort", "stats"], argv=["cat", "mapped/A", "mapped/B"], cache=False)
+    harness.begin(chain(late=late))
+    while attempts := [attempt for attempt in harness.list_in_flight() if attempt.task_name != "late"]:
+        harness.execute(attempts)
+    assert harness.complete() == ["align[A]", "align[B]", "late", "trim[A]", "trim[B]"]
+
+
 def test_only_the_item_that_a_new_task_reads_is_recreated(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     tasks = chain(peek=step(["mapped/B"], "peek"))

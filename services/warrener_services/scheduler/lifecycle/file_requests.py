@@ -118,9 +118,14 @@ def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
 
 def _wait_for(tick: Tick, row: TaskRow, helper: TaskRow, message: str) -> None:
     """Defer a task until a helper has finished. One is enough, because the task then checks everything again."""
-    tick.update_wait_state(helper, waiters=(*helper.wait_state.waiters, row.n))
+    _add_waiter(tick, row, helper)
     tick.update_wait_state(row, awaited_helper=helper.n)
     tick.transition(row, TaskTransition.DEFER, wait_type=DeferredWaitType.FILES, message=message, due_at=None)
+
+
+def _add_waiter(tick: Tick, row: TaskRow, helper: TaskRow) -> None:
+    if row.n not in helper.wait_state.waiters:
+        tick.update_wait_state(helper, waiters=(*helper.wait_state.waiters, row.n))
 
 
 def _postpone(tick: Tick, row: TaskRow, message: str | None) -> None:
@@ -296,7 +301,7 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
     for producer in producers:
         helper = helpers.get(producer.wait_state.helper or NO_TASK)
         if helper is not None and helper.state not in FINAL_TASK_STATES:
-            awaited = helper
+            _add_waiter(tick, row, awaited := helper)
         elif _must_recreate(tick, row, producer, helper, missing):
             absent.append(producer)
     if (changed := next((p for p in absent if TaskFlag.IRREPRODUCIBLE in p.flags), None)) is not None:
@@ -312,7 +317,7 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
         _postpone(tick, row, None)
         return False
     for producer in absent:
-        awaited = _start_recreating(tick, producer, row)
+        _add_waiter(tick, row, awaited := _start_recreating(tick, producer, row))
     if awaited is None:
         tick.update_wait_state(row, missing=None)
     else:

@@ -131,6 +131,8 @@ class _RunFiles:
         helper = self.get_helper(producer)
         if TaskFlag.IRREPRODUCIBLE in producer.flags or (helper is not None and helper.state not in FINAL_TASK_STATES):
             return helper is None or not helper.name.endswith(DELETE_SUFFIX)
+        if helper is not None and any(map(self._may_row_run, self.load(helper.wait_state.waiters))):
+            return True  # They were created again for a job that only names them, and is not among the readers.
         name, index = self._locate(producer)
         readers = self._graph.readers.get(name, {})
         return any(self._may_run(reader, index if is_same_item else None) for reader, is_same_item in readers.items())

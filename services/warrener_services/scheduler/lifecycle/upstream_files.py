@@ -72,7 +72,7 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
     merges = ancestors.merges
     if len(layers) > _PAGE_SIZE:
         merged = row.wait_state.merged_inputs or MergedManifest()
-        done = [Layer(NO_TASK, merged.manifest)] if merged.manifest else []
+        done = [Layer(NO_TASK, merged.manifest, is_direct=True)] if merged.manifest else []
         if not merges and merged.count < len(layers):
             page = layers[merged.count : merged.count + _PAGE_SIZE]
             merges = [PendingMerge(row, "merged_inputs", [*done, *page], merged.count + len(page))]

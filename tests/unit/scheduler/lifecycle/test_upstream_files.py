@@ -106,6 +106,14 @@ def test_job_gets_the_outputs_of_all_upstream_jobs_in_dependency_order(
         assert all(upstream[name] <= {*seen[:position]} for position, name in enumerate(seen))
 
 
+def test_merged_inputs_include_temporary_outputs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(upstream_files, "_PAGE_SIZE", 2)
+    driver = FileDriver({"a": job(), "b": job(), "c": job(), "last": job(needs=["a", "b", "c"])})
+    while driver.running != ["last"]:
+        driver.perform(driver.running[0])
+    assert [layer.is_direct for layer in driver.get_dispatch("last").layers] == [True]
+
+
 def test_iterations_pass_files_to_each_other_but_not_on_if_the_loop_fails() -> None:
     driver = FileDriver({"a": job(repeat={"max": 2, "until": "output == 1"}), "b": job(needs=["a"], join="all_done")})
     driver.perform_all()
