@@ -165,6 +165,11 @@ class DirectoryStore:
                 raise FileNotFoundError(f"the stored content of {entry.path} was damaged") from None
         return False
 
+    def link(self, path: Path, new: Path) -> None:
+        """Add another hard link to one from `check_out`, without making the next user of its content verify that."""
+        with open_regular_file(path) as file, self.digests.keep_digest(file.fileno()):
+            os.link(path, new)
+
     def unlink(self, path: Path) -> None:
         """Remove a hard link from `check_out`, without making the next user of its content verify that again."""
         with suppress(OSError), open_regular_file(path) as file, self.digests.keep_digest(file.fileno()):

@@ -21,6 +21,9 @@ UPLOAD_STORE = "upload"
 """The `store` of the files that a client has uploaded with a workflow."""
 FUNCTIONS_DIR = ".warrener/functions"
 """The directory of an upload that has the modules of a Python workflow, by their import names."""
+EMPTY_DIGEST = hashlib.sha256().hexdigest()
+CONFLICT = "conflict"
+"""The `base` of a file that several tasks have written, none of which had the version of the others."""
 
 _MAX_MERGED_ENTRIES = 100
 _MAX_NAMED_CHANGES = 3
@@ -44,6 +47,8 @@ class Entry(NamedTuple):
         store: The name of the store that received the content, unless that is the run's own.
         task: The number of the task that wrote it. Only a combination of several tasks' manifests has this.
         is_in_project: Whether its task wrote it in the workflow's directory, where later tasks may have changed it.
+        base: For a file that its job has not declared, the digest of the upstream file that it replaces, or that of an
+            empty file if there was none. A combination of manifests in which it replaces another one has `CONFLICT`.
         source: The absolute path on this host of a file that belongs to the user. It is never serialized.
     """
 
@@ -58,6 +63,7 @@ class Entry(NamedTuple):
     store: str = ""
     task: int = NO_TASK
     is_in_project: bool = False
+    base: str = ""
     source: str = ""
 
     @property
@@ -167,7 +173,7 @@ def parse_entry(fields: Sequence[object]) -> Entry:
     """Return the entry for a list of its serialized fields. Raise `ValueError` or `TypeError` if one is invalid."""
     entry = Entry(*fields[:-1] if len(fields) == len(Entry._fields) else fields)  # type: ignore[arg-type]
     if (
-        tuple(map(type, entry)) != (str, str, int, int, int, str, str, str, str, int, bool, str)
+        tuple(map(type, entry)) != (str, str, int, int, int, str, str, str, str, int, bool, str, str)
         or entry.kind not in ("file", "directory", "link", "removed")
         or not (0 <= entry.mode <= _MAX_MODE and 0 <= entry.size_bytes < 2**63 and abs(entry.mtime_ns) < 2**63)
         or (entry.kind == "file" and not KEY_PATTERN.fullmatch(entry.key))
@@ -189,18 +195,26 @@ def overlay(layers: Iterable[Iterable[Entry]]) -> Manifest:
             pending += children.pop(current, ())
 
     for entry in (entry for layer in layers for entry in layer):
+        old = entries.get(entry.path)
         if entry.kind != "directory":
             remove(entry.path)
         if entry.kind == "removed":
             removed.append(entry)
             continue
-        entries[child := entry.path] = entry
+        entries[child := entry.path] = _replace_file(old, entry)
         for parent in iter_parents(entry.path):
             if parent in entries and entries[parent].kind != "directory":
                 del entries[parent]
             children.setdefault(parent, set()).add(child)
             child = parent
     return Manifest([*removed, *entries.values()])
+
+
+def _replace_file(old: Entry | None, new: Entry) -> Entry:
+    """Return the entry that has the effect of two successive ones with the same path."""
+    if not new.base or old is None or old.kind != "file":
+        return new
+    return new._replace(base=old.base if new.base == old.digest else CONFLICT)
 
 
 class FileView:
@@ -219,7 +233,8 @@ class FileView:
         """Return what `Manifest.select` would for the combined manifests, with the `task` of each entry."""
         found: list[Entry] = []
         for task, manifest in self._layers:
-            kept = (entry for entry in found if not _is_replaced(entry.path, manifest))
+            # `overlay` replaces the files that are written again, because it must see both versions.
+            kept = (entry for entry in found if not _is_removed(entry.path, manifest))
             found = [*kept, *_assign(task, manifest.select(pattern))]
         return [*overlay([found])] if len(self._layers) > 1 else found
 
@@ -254,7 +269,7 @@ class FileView:
 
     def is_replaced(self, path: str) -> bool:
         """Return whether a task has written or removed a path, or replaced a directory that contains it."""
-        return any(_is_replaced(path, manifest) for _, manifest in self._layers)
+        return any(_is_replaced(path, manifest) or _is_removed(path, manifest) for _, manifest in self._layers)
 
     def combine(self) -> Manifest:
         """Return one manifest that has the same effect as all of them."""
@@ -265,11 +280,12 @@ def _assign(task: int, entries: Iterable[Entry]) -> Iterable[Entry]:
     return entries if task == NO_TASK else (e if e.task != NO_TASK else e._replace(task=task) for e in entries)
 
 
+def _is_removed(path: str, manifest: Manifest) -> bool:
+    return path in manifest.removed or any(_is_replaced(parent, manifest) for parent in iter_parents(path))
+
+
 def _is_replaced(path: str, manifest: Manifest) -> bool:
-    return any(
-        name in manifest.removed or (name in manifest.entries and manifest.entries[name].kind != "directory")
-        for name in (path, *iter_parents(path))
-    )
+    return path in manifest.removed or (path in manifest.entries and manifest.entries[path].kind != "directory")
 
 
 def iter_parents(path: str) -> Iterator[str]:

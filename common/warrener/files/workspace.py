@@ -4,6 +4,7 @@
     <site>/work/<attempt>/support/    what a Python function needs besides its inputs, such as its arguments
     <site>/work/<attempt>/support/inputs   the paths of its inputs, from which it can tell what else it reads
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
+    <site>/work/<attempt>/linked/     a second link to each linked input, to check it even if the job has removed it
     <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
     <site>/work/<attempt>/inputs      the paths of the inputs, which the runner checks before it starts the job
     <site>/work/<attempt>/oldest      an empty file that any purge by age deletes, because its times are in 1970
@@ -152,7 +153,7 @@ def get_job_dir(site: SiteLayout, ref: AttemptRef, inputs: Iterable[str]) -> Pat
 
 
 def _get_nesting(paths: Iterable[str]) -> str:
-    return ".job/" * max((path.split("/").count("..") for path in paths), default=0)
+    return ".job/" * max((path.split("/").count("..") for path in paths if path.startswith("..")), default=0)
 
 
 def _locate(entries: Iterable[Entry], nesting: str) -> dict[str, Entry]:
@@ -201,6 +202,10 @@ class Workspace:
             path = posixpath.join(plan.project_dir, entry.path)
             if path.startswith("/") and entry.kind == "file" and entry.path not in outputs:
                 placed.signatures[path] = _get_version(path)
+        for entry in _list_delivered(plan):  # Another run may have delivered its own file to that path.
+            with open_resolved_file(Path(plan.project_dir, entry.path).resolve()) as file:
+                if self._store.digests.get_digest(file.fileno()) != entry.digest:
+                    raise DigestMismatchError(f"{entry.path} keeps changing in the workflow's directory")
         names = [entry.path for entry in inner]
         names += (str(self.directory.absolute() / "support" / entry.path) for entry in plan.support)
         self._site.get_input_list(self._ref).write_bytes(os.fsencode("".join(f"{name}\0" for name in names)))
@@ -229,6 +234,8 @@ class Workspace:
                 try:
                     if self._store.check_out(entry, path, may_link=mode == "link" and file not in linked):
                         linked.add(file)
+                        (self.directory / "linked").mkdir(exist_ok=True)
+                        self._store.link(path, self.directory / f"linked/{len(placed.linked)}")
                         placed.linked.append(f"{root}/{name}")
                 except FileNotFoundError as error:
                     if entry.source:
@@ -259,6 +266,7 @@ class Workspace:
         except (FileNotFoundError, ValueError):
             self._check_for_purge(placed.plan)
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
+            scan.check_shared_inputs(self._real_dir / "linked")
             collected, origins = scan.run(self.directory / "results"), scan.origins
             self._write("outputs", (collected, origins))
         files = {entry.key: entry for entry in collected.entries if entry.kind == "file"}
@@ -277,8 +285,9 @@ class Workspace:
                 raise TaskFailedError(FailureCause.LOST, message)
 
     def _store_output(self, entry: Entry, path: Path, *, is_own: bool) -> None:
+        is_movable = is_own and str(path).startswith(f"{self._real_dir}/") and os.access(path.parent, os.W_OK)
         try:
-            if is_own and str(path).startswith(f"{self._real_dir}/") and path.lstat().st_nlink == 1:
+            if is_movable and path.lstat().st_nlink == 1:
                 self._store.adopt(entry.key, path)
                 return
             with suppress(FileNotFoundError), self._store.open(entry.key):
@@ -321,7 +330,8 @@ class Workspace:
     def remove(self) -> None:
         """Remove the directory, which may hold millions of files."""
         if os.path.lexists(self.directory):
-            for name in placed.linked if (placed := self._read_plan()) else ():
+            linked = placed.linked if (placed := self._read_plan()) else []
+            for name in (*linked, *(f"linked/{number}" for number in range(len(linked)))):
                 if (path := self._real_dir / name).resolve() == path:
                     self._store.unlink(path)
             move_to_trash(self._site.work_dir, self.directory.name)
@@ -356,9 +366,28 @@ class _OutputScan:
         self._job_dir = job_dir
         self._inputs = {entry.path: entry for entry in placed.plan.inputs}
         self._outputs, self._temporary = PathPatterns(placed.plan.outputs), PathPatterns(placed.plan.temporary)
+        self._sources = PathPatterns(entry.path for entry in placed.plan.inputs if entry.task < 0)
+        self._followed: list[Path] = []
         self._entries: list[Entry] = []
         self._discarded: list[str] = []
         self.origins: dict[str, str] = {}
+
+    def check_shared_inputs(self, linked_dir: Path) -> None:
+        """Raise `TaskFailedError` if an input has changed that other jobs, which may have written to it, use too."""
+        root = f"files/{_get_nesting(self._inputs)}"
+        for number, name in enumerate(self._placed.linked):
+            entry = self._inputs.get(posixpath.relpath(name, root))
+            with suppress(FileNotFoundError):
+                if entry is not None and self._hash(linked_dir / str(number)) != entry.digest:
+                    raise _build_modified_error(entry, may_copy=not self._plan.outputs and entry.task >= 0)
+        for entry in _list_delivered(self._plan):
+            path = posixpath.join(self._plan.project_dir, entry.path)
+            if entry.path not in self._outputs and _get_version(path) not in (self._placed.signatures[path], "missing"):
+                raise TaskFailedError(
+                    FailureCause.REJECTED,
+                    f"the input {entry.path} changed in the workflow's directory while the job ran; if the job updates "
+                    "it, list it in outputs as well; if another run has replaced it, set `workdir: private`",
+                )
 
     def run(self, results_dir: Path) -> CollectedOutputs:
         if self._plan.project_dir:
@@ -366,7 +395,7 @@ class _OutputScan:
         else:
             self._scan_private_dir()
         for pattern in self._plan.outputs:
-            if not any(is_selected(entry.path, pattern) for entry in self._entries):
+            if not any(entry.kind != "removed" and is_selected(entry.path, pattern) for entry in self._entries):
                 raise TaskFailedError(
                     FailureCause.ERROR, f"the command succeeded, but its output {pattern} does not exist"
                 )
@@ -415,7 +444,7 @@ class _OutputScan:
             if name.startswith("../") and entry.kind == "file":
                 with suppress(FileNotFoundError):
                     self._check_input(entry, (self._job_dir / name).lstat())
-            elif not self._plan.outputs and name not in found and entry.task >= 0:
+            elif name not in found and is_inner_path(name) and (not self._plan.outputs or name in self._outputs):
                 self._entries.append(Entry(name, "removed"))
         if not self._plan.outputs:  # A directory that only leads to inputs was not created by the job.
             parents = {parent for name in (*self._inputs, *self._plan.inline_files) for parent in iter_parents(name)}
@@ -429,16 +458,7 @@ class _OutputScan:
             if is_output and is_touched and entry.kind == "file" and stat.S_ISREG(stats.st_mode):
                 self._add(entry.path, self._job_dir / entry.path, stats)
             return
-        # Any job that shares the file may have written to it.
-        is_shared = (
-            stat.S_ISLNK(stats.st_mode)
-            if self._plan.input_mode == "symlink"
-            else (
-                f"files/{entry.path}" in self._placed.linked
-                and self._placed.signatures[entry.path].startswith(f"{stats.st_ino} ")
-            )
-        )
-        if not is_output or is_shared:
+        if not is_output or (self._plan.input_mode == "symlink" and stat.S_ISLNK(stats.st_mode)):
             raise _build_modified_error(entry, may_copy=is_output)
         self._add(entry.path, self._job_dir / entry.path, stats)
 
@@ -480,26 +500,25 @@ class _OutputScan:
 
     def _add_link(self, link: Entry, path: Path) -> None:
         """Keep a link between outputs. Any other link must point to the job's own files, and is replaced with them."""
-        if is_inner_link(link) and (not self._plan.outputs or link.resolved_target in self._outputs):
+        name = link.resolved_target
+        if is_inner_link(link) and (name in self._outputs if self._plan.outputs else not self._sources.overlaps(name)):
             self._entries.append(link)
             return
         target = Path(os.path.realpath(path))
-        if (
-            not self._is_own(target)
-            or not target.exists()
-            or link.path.count("/") > _MAX_DEPTH
-            or target in path.parents
-        ):
+        is_cycle = target in (*path.parents, *self._followed) or len(self._followed) > _MAX_DEPTH
+        if is_cycle or not self._is_own(target) or not target.exists():
             problem = (
                 f"is a link to {link.target}, which is not among the job's files; copy the file, or add it to inputs"
             )
             self._reject(link.path, problem)
             return
+        self._followed.append(target)
         self._add(link.path, target, target.lstat())
         for name, stats in _walk(target, "") if target.is_dir() else ():
             child = target / name  # A source directory may contain more than the job got, such as Warrener's keys.
             if self._is_own(child.parent if stat.S_ISLNK(stats.st_mode) else child):
                 self._add(f"{link.path}/{name}", child, stats)
+        self._followed.pop()
 
     def _is_own(self, real_path: Path) -> bool:
         """Return whether a path is one of the job's own files or inputs. It may be unable to read any others."""
@@ -520,6 +539,11 @@ class _OutputScan:
         if self._plan.outputs:
             raise TaskFailedError(FailureCause.ERROR, f"the output {name} {problem}")
         self._discarded.append(name)
+
+
+def _list_delivered(plan: WorkspacePlan) -> list[Entry]:
+    """Return the stored files that were copied into the workflow's directory for a job that works there."""
+    return [e for e in plan.inputs if plan.project_dir and e.kind == "file" and not e.source and e.path[0] != "/"]
 
 
 def _list_downloads(inputs: Sequence[Entry]) -> set[str]:

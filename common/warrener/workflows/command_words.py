@@ -34,8 +34,8 @@ class CommandWord(NamedTuple):
 
     text: str
     is_fragment: bool = False
-    use: Literal["read", "program", "redirect"] = "read"
-    """`redirect` for the target of `>`, and `program` for the name of a command that is found on the search path."""
+    use: Literal["read", "program", "redirect", "append"] = "read"
+    """`redirect` for the target of `>`, `append` for that of only `>>`, and `program` for a name on the search path."""
 
 
 def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[CommandWord]:
@@ -71,16 +71,18 @@ def _is_script(argv: Sequence[str]) -> bool:
 def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
     """Return the possible paths in a shell script, without its comments."""
     commands: list[list[str]] = [[]]
-    previous, redirects = None, []
+    operator, redirects = "", dict[str, CommandWord]()
     for token in _TOKEN_PATTERN.finditer(script.replace("\\\n", "")):
         if token.lastgroup == "separator":
             commands.append([])
-        elif token.lastgroup == "word" and previous == "write":
-            redirects.append(CommandWord(_unquote(token[0], env), use="redirect"))
+        elif token.lastgroup == "word" and operator.endswith(">>"):
+            redirects.setdefault(name := _unquote(token[0], env), CommandWord(name, use="append"))
+        elif token.lastgroup == "word" and operator:
+            redirects[name] = CommandWord(name := _unquote(token[0], env), use="redirect")
         elif token.lastgroup == "word":
             commands[-1].append(_unquote(token[0], env))
-        previous = token.lastgroup
-    return [word for command in commands for word in _split_command(command)] + redirects
+        operator = token[0] if token.lastgroup == "write" else ""
+    return [word for command in commands for word in _split_command(command)] + [*redirects.values()]
 
 
 def list_argument_words(arguments: Iterable[str]) -> Iterator[CommandWord]:

@@ -29,12 +29,14 @@ from warrener.files.digests import DigestCache
 from warrener.files.directory_store import MIN_LINKED_BYTES
 from warrener.files.local_access import LocalAccess, OtherDirectoryError
 from warrener.files.manifest import (
+    CONFLICT,
     UPLOAD_STORE,
     Entry,
     FileView,
     Manifest,
     PathPatterns,
     compute_fast_digest,
+    is_inner_path,
     iter_parents,
     matches_glob,
 )
@@ -69,12 +71,14 @@ class JobInputs(NamedTuple):
         absolute: The absolute paths outside the workflow's directory, which the job's host must examine.
         ignored: The files of the workflow's directory that were left out, because they have the form of an output.
         words: The possible paths and programs in its commands, and in the scripts that those name.
+        conflicts: The upstream files that were left out, because several tasks have written them independently.
     """
 
     entries: Sequence[Entry]
     absolute: AbsoluteInputs
     ignored: Sequence[str]
     words: Collection[CommandWord]
+    conflicts: Sequence[str]
 
 
 class SourceReader:
@@ -180,6 +184,7 @@ class InputResolver:
         self._found: dict[str, Entry] = {}
         self._ignored: set[str] = set()
         self._named: list[str] = []
+        self._is_private = True
         self._declared, self._produced = PathPatterns(spec.inputs), PathPatterns(spec.produced)
         self._written = PathPatterns((*spec.outputs, *spec.files))
         self._upstream_outputs = PathPatterns(spec.upstream_outputs)
@@ -197,24 +202,32 @@ class InputResolver:
             self._directory_error = _NOT_UPLOADED if spec.code and spec.directory is None else str(error)
 
     def resolve(
-        self, *, is_private: bool = True, direct: Collection[int] = (), is_fast: bool = False, missing_ok: bool = False
+        self,
+        *,
+        is_private: bool = True,
+        direct: Collection[int] = (),
+        earlier: Iterable[Entry] = (),
+        is_fast: bool = False,
+        missing_ok: bool = False,
     ) -> JobInputs:
         """List everything that the job reads.
 
         Args:
             is_private: Whether the job has a private directory. Otherwise it reads the source files in place.
             direct: The tasks whose temporary outputs the job gets even if it does not declare or name them.
+            earlier: Upstream outputs that it gets in any case, such as those of its earlier iterations.
             is_fast: Whether the size and time of a large file that is read in place stand for its content.
             missing_ok: Whether to ignore declared inputs that do not exist.
 
         Raises:
-            TaskFailedError: If a declared input is missing or not allowed.
+            TaskFailedError: If a declared input is missing or not allowed, or if an input has conflicting writers.
             OSError: If a file cannot be examined.
         """
-        spec, absolute = self._spec, list[str]()
+        spec, absolute, self._is_private = self._spec, list[str](), is_private
         if is_private and not spec.inputs:
-            outputs = (entry for entry in self._upstream.select(".") if not entry.tag or entry.task in direct)
-            self._add(self._to_current(entry for entry in outputs if entry.path.partition("/")[0] != _VALUES_DIR))
+            earlier = (entry for entry in self._upstream.select(".") if not entry.tag or entry.task in direct)
+        given = [entry for entry in earlier if is_private and entry.path.partition("/")[0] != _VALUES_DIR]
+        self._add(self._to_current(entry for entry in given if entry.base != CONFLICT))
         for name in filterfalse(is_url, spec.inputs):
             if name.startswith("/") and not self._is_in_directory(name):
                 absolute.append(name)
@@ -223,13 +236,20 @@ class InputResolver:
         words = self._add_named(list_job_words(spec))
         for text, is_path in dict.fromkeys(_iter_argument_texts([*spec.kwargs.values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
+        if conflict := next(filter(_is_conflict, self._found.values()), None):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the job's input {conflict.path} was written by several tasks, each in its own directory; give their "
+                "files distinct names, order them with needs, or let them share a directory with `workdir: project`",
+            )
         entries = [
             self._reader.add_digest(entry, is_fast=is_fast and (path.startswith("/") or not is_private))
             for path, entry in sorted(self._found.items())
+            if path not in spec.files and entry.base != CONFLICT
             if all(self._found[parent].kind == "directory" for parent in iter_parents(path) if parent in self._found)
         ]
-        named = [*dict.fromkeys(self._named)]
-        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), sorted(self._ignored), words)
+        named, conflicts = [*dict.fromkeys(self._named)], [entry.path for entry in given if _is_conflict(entry)]
+        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), sorted(self._ignored), words, conflicts)
 
     def explain_failure(self, error_text: str) -> str:
         """Return a hint if a failed job's error names a file that exists but was not given to it, or else nothing.
@@ -281,6 +301,8 @@ class InputResolver:
         if name in self._spec.produced:
             reason = "does not exist: no task has written it"
             reason += ", for example because the map that would write it has no items" if "*" in name else ""
+        elif self._upstream.is_replaced(name):
+            reason = "does not exist: an upstream task has deleted it"
         elif self._directory is None:
             reason = f"is not an output of an upstream task, and {self._directory_error}"
         else:
@@ -321,11 +343,12 @@ class InputResolver:
 
     def _add_named(self, words: Sequence[CommandWord]) -> set[CommandWord]:
         """Add the files that words name, and those that the scripts among them use in turn. Return all these words."""
-        redirected = {normalize_path(word.text) for word in words if word.use == "redirect"}
-        pending = [word for word in dict.fromkeys(words) if normalize_path(word.text) not in redirected]
+        redirected = {normalize_path(word.text) for word in words if word.use in ("redirect", "append")}
+        pending = [w for w in dict.fromkeys(words) if w.use != "read" or normalize_path(w.text) not in redirected]
         seen, scanned = set(words), set[str]()
         while pending:
-            word = pending.pop()
+            if (word := pending.pop()).use in ("redirect", "append"):
+                self._add_redirected(word)
             for script in self._add_word(word) if word.use == "read" else ():
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
@@ -333,6 +356,19 @@ class InputResolver:
                     seen.update(more)
                     pending += more
         return seen
+
+    def _add_redirected(self, word: CommandWord) -> None:
+        """Add a file to which the job writes, if its earlier content is kept or would hide the new one."""
+        if not is_inner_path(name := normalize_path(word.text)):
+            return
+        upstream = [entry for entry in self._select_upstream(name) if entry.kind != "directory"]
+        if not any(entry.path == name for entry in upstream):
+            if self._is_private and word.use == "append" and name in self._match_sources(name):
+                self._add_named_source(name, word._replace(text=name, is_fragment=True))
+        elif self._is_private:
+            self._add(upstream if word.use == "append" else ())
+        elif word.use == "append" or name not in self._written:
+            self._add(entry for entry in upstream if not entry.source)
 
     def _add_argument(self, name: str, *, is_path: bool, is_private: bool, is_fast: bool) -> None:
         """Add the files that an argument of a function names. In place, only a `Path` can name a directory."""
@@ -361,16 +397,16 @@ class InputResolver:
             if not word.is_fragment and "\0" not in name and not name.startswith(_VIRTUAL_DIRECTORIES):
                 self._named.append(name)
             return []
-        if (not parts[0].strip("*.") and "*" not in name) or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:
+        if not "".join(parts).strip("*.") or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:
             return []
         if name in self._found and self._found[name].kind == "file":
             return [self._found[name]]
         upstream = [entry for entry in self._select_upstream(name) if not self._written.overlaps(entry.path)]
         is_directory = any(entry.kind == "directory" or entry.path.count("/") >= len(parts) for entry in upstream)
-        if parts[0].strip("*.") and not (is_directory and (word.is_fragment or self._declared.overlaps(name))):
+        if not (is_directory and (word.is_fragment or self._declared.overlaps(name))):
             self._add(upstream)
         added: list[Entry] = []
-        for match in self._match_sources(name) if parts[0].strip("*.") else ():
+        for match in self._match_sources(name):
             added += self._add_named_source(match, word._replace(text=name))
         return added
 
@@ -380,7 +416,8 @@ class InputResolver:
             return [self._found[match]]
         # A file in the workflow's directory is left over from elsewhere if it has the path of a produced one.
         is_result = results_dir and PathPatterns([results_dir]).overlaps(path)
-        if is_result or self._written.overlaps(path) or self._produced.overlaps(path) or self._add_virtual_env(match):
+        is_written = path in self._written if self._is_private and path == match else self._written.overlaps(path)
+        if is_result or is_written or self._produced.overlaps(path) or self._add_virtual_env(match):
             return []
         is_directory = match in self._uploaded.entries and self._uploaded.entries[match].kind == "directory"
         if not (is_directory or (self._directory and os.path.isdir(self._directory / match))):  # noqa: PTH112
@@ -388,7 +425,7 @@ class InputResolver:
         if not word.is_fragment and not self._declared.overlaps(match):
             # The command may not mean the directory, so one that is unusable is left out.
             with suppress(TaskFailedError, OSError):
-                self._add([*self._list_sources(match, word.text)])
+                self._add([e for e in self._list_sources(match, word.text) if e.path not in self._written])
         return []
 
     def _add_virtual_env(self, name: str) -> bool:
@@ -418,6 +455,10 @@ class InputResolver:
             elif name.endswith(".py") or "python" in first_line:
                 for module in find_local_imports(base / name, [base]):
                     yield CommandWord(str(module if name.startswith("/") else module.relative_to(base)))
+
+
+def _is_conflict(entry: Entry) -> bool:
+    return entry.base == CONFLICT and _IGNORED_NAMES.isdisjoint(entry.path.split("/"))
 
 
 def list_job_words(spec: JobSpec) -> list[CommandWord]:

@@ -34,7 +34,16 @@ from warrener.files.base import JobHost, MissingContentError, WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, open_delivery
 from warrener.files.directory_store import DigestMismatchError
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatterns, describe_file_change, overlay
+from warrener.files.manifest import (
+    EMPTY_DIGEST,
+    NO_TASK,
+    Entry,
+    FileView,
+    Manifest,
+    PathPatterns,
+    describe_file_change,
+    overlay,
+)
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
 from warrener.fs.threads import run_in_thread
@@ -246,13 +255,18 @@ class JobFiles:
         return describe_file_change(old, new) or "a program, a variable or an object that it uses changed"
 
     async def _resolve(
-        self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter, given: Manifest | None = None
-    ) -> _Resolved:
-        """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run already."""
+        self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter,
+        given: Manifest | None = None, *, is_repeated: bool = False,
+    ) -> _Resolved:  # fmt: skip
+        """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run already.
+
+        With `is_repeated`, one of the layers has the outputs of its earlier iterations.
+        """
         upstream, upload = await batch.files.load(query.layers), await batch.files.load_upload(spec.code)
         direct = {layer.task for layer in query.layers if layer.is_direct}
+        earlier = [entry for entry in upstream.select(".") if entry.task == query.n] if is_repeated else []
         if given is not None:
-            upstream, direct = FileView([(NO_TASK, given)]), {entry.task for entry in given}
+            upstream, direct, earlier = FileView([(NO_TASK, given)]), {entry.task for entry in given}, [*given]
         elif not spec.inputs:  # The entries of a merged map have the numbers of its items.
             manifests = await batch.files.load_manifests({layer.manifest for layer in query.layers if layer.is_direct})
             direct |= {entry.task for found in manifests.values() for entry in found.entries.values() if entry.tag}
@@ -260,7 +274,9 @@ class JobFiles:
         def resolve() -> tuple[JobInputs, Path | None, dict[str, str], str | None]:
             project_dir = self.get_project_dir(spec)
             resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
-            inputs = resolver.resolve(is_private=project_dir is None, direct=direct, is_fast=query.is_fast)
+            inputs = resolver.resolve(
+                is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=query.is_fast
+            )
             outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
             return inputs, project_dir, self._list_other_parts(batch, spec, inputs), outputs
 
@@ -326,7 +342,8 @@ class JobFiles:
 
         async def fill() -> list[ContainerMount]:
             batch = self._start_batch(dispatch, env, report_wait)
-            resolved = await self._resolve(batch, spec, query, report_wait)
+            is_repeated = any(layer.task == dispatch.n for layer in dispatch.layers)
+            resolved = await self._resolve(batch, spec, query, report_wait, is_repeated=is_repeated)
             return await self._fill(assignment, spec, resolved, batch.files, support, report_wait)
 
         with translate_os_errors("cannot stage the job's inputs"):
@@ -345,6 +362,9 @@ class JobFiles:
             warnings.append(
                 f"ignored {format_names(ignored)} in the workflow's directory, where only tasks should write"
             )
+        if conflicts := resolved.inputs.conflicts:
+            note = f"note: left out {format_names(conflicts)}, which several upstream tasks have written independently"
+            assignment.log("stderr", f"{note}\n")
         if resolved.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
             await files.fetch(produced)
             warnings += await run_in_thread(_deliver, resolved.project_dir, files, entries, spec.produced)
@@ -362,7 +382,7 @@ class JobFiles:
             support=support,
             writable=[]
             if spec.outputs
-            else [normalize_path(w.text) for w in resolved.inputs.words if w.use == "redirect"],
+            else [normalize_path(w.text) for w in resolved.inputs.words if w.use in ("redirect", "append")],
             context=json.dumps([manifest, resolved.digests.digest, warnings]),
         )
         for _ in range(_MAX_FILL_ROUNDS):
@@ -431,6 +451,10 @@ class JobFiles:
                 )
                 raise TaskFailedError(FailureCause.REJECTED, message)
             entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
+            undeclared = list[str]()
+            if entries and not spec.outputs:
+                upstream = await files.load(dispatch.layers)
+                entries, undeclared = await run_in_thread(_add_bases, entries, upstream)
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
             outputs = await files.add_iteration(Manifest(entries), dispatch)
             digest = await retry(files.save, outputs) if outputs else ""
@@ -440,6 +464,11 @@ class JobFiles:
             assignment.files = _TASK_FILES.validate_python((digest, output_digest, inputs, input_digest))
         except ValidationError:
             raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
+        if undeclared:
+            warnings.append(
+                f"changed {format_names(undeclared)}, which another task declares; `publish` and tasks that do not "
+                "need this one get the old version, unless you list it in this task's outputs"
+            )
         if collected.changed:
             project_dir = await run_in_thread(self.get_project_dir, spec)
             own = PathPatterns(str(Path(project_dir or "/", name)) for name in written)
@@ -497,6 +526,19 @@ async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..
         except DiskFullError as error:
             report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
             await backoff.wait()
+
+
+def _add_bases(entries: Sequence[Entry], upstream: FileView) -> tuple[list[Entry], list[str]]:
+    """Return undeclared outputs with their `base`, and the paths of the declared files that they have changed."""
+    found, changed = list[Entry](), list[str]()
+    for entry in entries:
+        if entry.kind != "file" or entry.path.startswith(".values/"):
+            found.append(entry)
+            continue
+        old = next((e for e in upstream.select(entry.path) if (e.path, e.kind) == (entry.path, "file")), None)
+        found.append(entry._replace(base=old.digest if old else EMPTY_DIGEST))
+        changed += [entry.path] if old and not old.base and old.digest != entry.digest else []
+    return found, changed
 
 
 def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], produced: Sequence[str]) -> list[str]:

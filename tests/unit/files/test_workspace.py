@@ -109,11 +109,12 @@ def test_write_to_an_input_fails_and_is_never_served(
 
 
 @pytest.mark.parametrize("outputs", [(), ["out"]])
-def test_write_to_a_linked_input_fails_every_job_that_has_it(jobs: Jobs, outputs: list[str]) -> None:
-    inputs = jobs.run(f"head -c {LARGE_BYTES} /dev/urandom > in")
+@pytest.mark.parametrize("read", ["cp in out", "cp in out; rm in", "mv in out"])
+def test_write_to_a_linked_input_fails_every_job_that_has_it(jobs: Jobs, outputs: list[str], read: str) -> None:
+    inputs = [*jobs.run(f"head -c {LARGE_BYTES} /dev/urandom > in"), Entry("../ref", "directory")]
     (reader, directory), (_, other) = jobs.start(inputs, outputs=outputs), jobs.start(inputs)
     bash("echo x >> in", other)
-    bash("cp in out", directory)
+    bash(read, directory)
     with pytest.raises(TaskFailedError, match="the input in was modified"):
         reader.collect()
 
@@ -141,6 +142,27 @@ def test_output_that_is_made_from_an_input_by_a_link_is_a_file(jobs: Jobs, size:
 def test_unsuitable_output_fails_with_its_name(jobs: Jobs, command: str) -> None:
     with pytest.raises(TaskFailedError, match="output out"):
         jobs.run(command, outputs=["out"])
+
+
+def test_outputs_in_a_read_only_directory_are_stored(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
+    workspace, directory = jobs.start(outputs=["d"])
+    bash("mkdir d; echo a > d/f; chmod a-w d", directory)
+    monkeypatch.setattr(
+        os, "access", lambda path, mode: Path(path).stat().st_mode >> 6 & mode == mode
+    )  # Even for root.
+    assert jobs.store.read(workspace.collect().entries[-1].key) == b"a\n"
+    assert (directory / "d/f").exists()
+
+
+def test_cycle_of_absolute_links_is_not_followed(jobs: Jobs) -> None:
+    outputs = jobs.run("mkdir a b; for n in x y; do ln -s $PWD/b a/$n; ln -s $PWD/a b/$n; done")
+    assert {entry.kind for entry in outputs} == {"directory"}
+
+
+def test_job_in_the_project_does_not_start_with_the_file_of_another_run(jobs: Jobs, tmp_path: Path) -> None:
+    (tmp_path / "in").write_text("theirs")
+    with pytest.raises(DigestMismatchError, match="in keeps changing"):
+        jobs.start(jobs.run("echo ours > in"), project_dir=str(tmp_path))
 
 
 def test_equal_contents_keep_their_own_modes_and_times_and_are_not_linked_together(jobs: Jobs) -> None:

@@ -64,7 +64,7 @@ def iter_mentioned_paths(job: Mapping[str, Json]) -> Iterator[CommandWord]:
     words += list_argument_words(_list_texts(job.get("args")))
     for word in words:
         path = normalize_path(word.text)
-        is_relative = path.lstrip("./").partition("/")[0].strip("*") and not path.startswith("/")
+        is_relative = path.strip("*./") and not path.startswith("/")
         if is_relative and word.use == "read" and "\0" not in path:
             yield word._replace(text=path)
 

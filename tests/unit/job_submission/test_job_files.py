@@ -1,0 +1,139 @@
+"""Jobs that pass files to each other have the results of bash, or fail with the name of the file."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from warrener.core.errors import TaskFailedError
+from warrener.core.ids import InstanceId
+from warrener.core.task_kinds import TaskKind
+from warrener.files.local_access import LocalAccess
+from warrener.files.run_files import SiteFiles
+from warrener.fs.site_layout import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import FilesRequest, Layer, MergeRequest
+from warrener.worker.attempt_runner import discard_log
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.job_files import JobFiles
+from warrener_services.job_submission.local_host import LocalJobHost
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
+
+SOURCES = "mkdir data; echo a > data/a.txt; echo old > notes"
+
+
+def bash(script: str, directory: Path) -> str:
+    return subprocess.run(["bash", "-euc", script], cwd=directory, check=True, capture_output=True, text=True).stdout
+
+
+class Jobs:
+    """Runs the jobs of one run. `stdout` and `warnings` are those of the latest one."""
+
+    def __init__(self, root: Path) -> None:
+        self.project, self._site, self._count = root / "project", SiteLayout("local", root / "site"), 0
+        self.project.mkdir()
+        bash(SOURCES, self.project)
+        access = LocalAccess(trusts_workflows=True)
+        host = LocalJobHost(self._site, access)
+        self._files = JobFiles(host, SiteFiles(self._site), access, UrlInputFetcher(self._site))
+        self.stdout, self.warnings = "", list[str]()
+
+    async def run(self, script: str, layers: Sequence[Layer] = (), n: int = 0, **fields: Any) -> list[Layer]:
+        """Run a job, and return the layer with its outputs, if it has any."""
+        self._count += 1
+        body = {"argv": ["bash", "-c", script], "directory": str(self.project), **fields}
+        dispatch = Dispatch(
+            run="0" * 16, n=n or self._count, attempt=self._count, task_name="t", workflow="w", task_kind=TaskKind.JOB,
+            body=body, layers=[*layers],
+        )  # fmt: skip
+        assignment = AssignedAttempt(dispatch, self._site, "0" * 32, InstanceId("b1"), None, discard_log)
+        await self._files.stage(assignment, spec := JobSpec.model_validate(body), {}, print)
+        self.stdout = bash(script, self._files.get_job_dir(dispatch, spec))
+        self.warnings = await self._files.collect(assignment, spec, print)
+        assert assignment.files is not None
+        return [Layer(dispatch.n, assignment.files.outputs)] if assignment.files.outputs else []
+
+    async def merge(self, layers: Sequence[Layer]) -> list[Layer]:
+        request = FilesRequest(merge=MergeRequest(layers=[*layers]))
+        return [Layer(1_000, str(await self._files.stores.open("default").handle(request)))]
+
+
+@pytest.fixture
+def jobs(tmp_path: Path) -> Jobs:
+    return Jobs(tmp_path)
+
+
+NOTES, PROJECT, PARTS = {"inputs": ["notes"]}, {"workdir": "project"}, {"inputs": ["*.p"], "outputs": ["*.p"]}
+
+
+@pytest.mark.parametrize("steps", [
+    [("echo head > t", {}), ("cat notes >> t", NOTES), ("cat t", {})],
+    [("echo head > t", {}), ("cat notes >> t", {**NOTES, "outputs": ["t"]}), ("cat t", {})],
+    [("echo head > t", {}), ("echo row >> t", {**PROJECT, "outputs": ["t"]}), ("cat t", {})],
+    [("echo head > t", {}), ("cat notes > t", NOTES), ("echo row >> t", {}), ("cat t", {})],
+    [("echo new > notes; echo row >> notes", {}), ("cat notes", {})],
+    [("mv data/a.txt data/b.txt", {}), ("cat data/*.txt", {})],
+    [("touch a.p b.p", {}), ("mv a.p c.p", PARTS), ("echo *.p", {})],
+    [("ln -s notes link", {}), ("cat link", {})],
+    [("cat /etc/../etc/passwd; echo new > notes", {}), ("cat notes", {})],
+    [("mkdir more; echo b > more/b.txt", {}), ("cat */*.txt", {})],
+    [("find data -name '*.txt' > data/list", {"outputs": ["data/list"]}), ("cat data/list", {})],
+])  # fmt: skip
+async def test_chain_of_jobs_prints_what_bash_prints(jobs: Jobs, tmp_path: Path, steps: list[tuple[str, Any]]) -> None:
+    (plain := tmp_path / "plain").mkdir()
+    bash(SOURCES, plain)
+    layers = list[Layer]()
+    for script, fields in steps:
+        layers += await jobs.run(script, layers, **fields)
+        assert jobs.stdout == bash(script, plain)
+
+
+@pytest.mark.parametrize("padding", ["", "touch pad{1..101}$RANDOM"], ids=["small", "large"])
+@pytest.mark.parametrize("is_merged", [False, True])
+@pytest.mark.parametrize("first", ["true", "echo head > log"])
+async def test_file_with_independent_writers_is_never_an_input(
+    jobs: Jobs, first: str, padding: str, is_merged: bool
+) -> None:
+    root = await jobs.run(first)
+    branches = [
+        layer for name in "ab" for layer in await jobs.run(f"echo 1 >> log; touch {name} done; {padding}", root)
+    ]
+    layers = [*root, *(await jobs.merge(branches) if is_merged else branches)]
+
+    with pytest.raises(TaskFailedError, match="input log was written by several tasks"):
+        await jobs.run("wc -l log", layers)
+    await jobs.run("ls done; ls -I 'pad*' -I 'don?'", layers)
+    assert jobs.stdout.split() == ["done", "a", "b"]
+
+
+async def test_iteration_with_declared_inputs_gets_its_earlier_outputs(jobs: Jobs) -> None:
+    script, fields = "n=$(cat count || echo 0); echo $((n + 1)) | tee count", {**NOTES, "outputs": ["count"]}
+    await jobs.run(script, await jobs.run(script, n=7, **fields), n=7, **fields)
+    assert jobs.stdout == "2\n"
+
+
+async def test_inline_file_hides_an_upstream_output(jobs: Jobs) -> None:
+    await jobs.run("ls", await jobs.run("touch conf other"), files={"conf": "written by the target"})
+    assert jobs.stdout == "other\n"
+
+
+async def test_appending_to_a_source_fails(jobs: Jobs) -> None:
+    with pytest.raises(TaskFailedError, match="the input notes was modified"):
+        await jobs.run("echo new >> notes")
+
+
+@pytest.mark.parametrize("script", ["sed -i s/a/b/ f", "echo b > f"])
+async def test_undeclared_change_of_a_file_that_was_delivered_to_the_project_fails(jobs: Jobs, script: str) -> None:
+    layers = await jobs.run("echo a > f", outputs=["f"])
+    with pytest.raises(TaskFailedError, match="the input f changed in the workflow's directory"):
+        await jobs.run(script, layers, **PROJECT)
+
+
+async def test_undeclared_change_of_a_declared_output_gives_a_warning(jobs: Jobs) -> None:
+    await jobs.run("echo b >> f; echo b >> g", await jobs.run("echo a > f", outputs=["f"]) + await jobs.run("ls > g"))
+    assert [warning.partition(";")[0] for warning in jobs.warnings] == ["changed f, which another task declares"]
