@@ -117,29 +117,36 @@ def test_remote_store_is_collected_unless_another_project_shares_it(project: Pro
     assert read_store(remote) == {"3", "a3", "ba3", "other"}
 
 
-@pytest.mark.parametrize("server", ["remote", pytest.param("bucket", marks=[pytest.mark.s3, pytest.mark.rabbitmq])])
-def test_shared_server_deletes_old_uploads_and_contents(server: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("server", "expected"),
+    [
+        pytest.param("remote", ("uploads", "the database"), id="remote"),
+        pytest.param("bucket", ("stored files", "s3:"), id="bucket", marks=[pytest.mark.s3, pytest.mark.rabbitmq]),
+    ],
+)
+def test_shared_server_deletes_old_uploads_and_contents(server: str, expected: tuple[str, str]) -> None:
     def warrener(*arguments: str, exit_code: int = 0) -> str:
-        (command := installation.start(arguments, tmp_path)).wait()
+        (command := installation.start(arguments, root)).wait()
         assert command.exit_code == exit_code, command.output
         return command.output
 
-    (tmp_path / "w.yaml").write_text(json.dumps({"workflow": "w", "publish": ["b.txt"], "tasks": TASKS}))
     with Installation(Options(server=server)) as installation:
+        (root := installation.directory / "project").mkdir()
+        (root / "w.yaml").write_text(json.dumps({"workflow": "w", "publish": ["b.txt"], "tasks": TASKS}))
         if token := installation._server_env.get("WARRENER_TOKEN"):
             assert "needs the role maintainer" in warrener("clean", "--yes", exit_code=2)
             installation._call("admin", "projects", "set-member", "lab", "ada", "maintainer", WARRENER_TOKEN=token)
         for text in ("1", "2"):
-            (tmp_path / "in.txt").write_text(text)
+            (root / "in.txt").write_text(text)
             warrener("run", "w.yaml")
         warrener("clean", "--yes")
         assert "uploads" not in warrener("clean", "--dry-run")
         warrener("runs", "download", "last", "a.txt")
-        assert (tmp_path / "a.txt").read_text() == "a2"
+        assert (root / "a.txt").read_text() == "a2"
         assert "0 ran, 2 cached" in warrener("run", "w.yaml")
-        (tmp_path / "in.txt").write_text("1")
+        (root / "in.txt").write_text("1")
         assert "2 ran, 0 cached" in warrener("run", "w.yaml")
-        assert (tmp_path / "results/b.txt").read_text() == "ba1"
+        assert (root / "results/b.txt").read_text() == "ba1"
         items = json.loads(warrener("clean", "--yes", "--json"))["items"]
-        assert {"uploads", "stored files"} <= {item["kind"] for item in items}
-        assert any(item["place"].startswith("s3://") for item in items) == (server == "bucket")
+        found = {(item["kind"], item["place"].partition("/")[0]) for item in items}
+        assert {("stored files", ""), expected} <= found

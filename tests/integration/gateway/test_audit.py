@@ -17,7 +17,7 @@ from warrener.db.rows.audit import AuditEventFilter
 from warrener_services.gateway.app import build_openapi_document
 
 CANARY = "canary-7f3a9c"
-READ_ONLY = {"/api/v1/runs/results", "/api/v1/dry-runs"}
+READ_ONLY = {f"/api/v1/{path}" for path in ("runs/results", "dry-runs", "uploads/missing", "uploads/chunks")}
 EVERYTHING = AuditEventFilter(None, 1000)
 
 
