@@ -31,7 +31,7 @@ from typing import Any, Literal, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.files.digests import DigestCache, get_signature
-from warrener.files.directory_store import DigestMismatchError, DirectoryStore
+from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError, DirectoryStore
 from warrener.files.manifest import (
     Entry,
     Manifest,
@@ -242,6 +242,8 @@ class Workspace:
                         raise DigestMismatchError(f"{entry.path} was removed while it was copied") from error
                     missing.add(entry.key)
                     continue
+                except OSError as error:
+                    raise (OSError(error.errno, error.strerror, entry.path) if error.errno else error) from None
             if entry.kind == "file":
                 placed.signatures[entry.path] = get_signature(path.stat())
         for name, entry in sorted(paths.items(), reverse=True):
@@ -310,9 +312,11 @@ class Workspace:
             if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files
             if get_signature(stats).split()[:3] != placed.signatures.get(name, "").split()[:3]
         }
-        is_kept = False
+        is_kept, is_full = False, shutil.disk_usage(self.directory).free < MIN_LINKED_BYTES
         with suppress(OSError):  # If the quota runs out on the way, the logs matter more than the large files.
             for name in sorted(sizes, key=sizes.__getitem__) if any(sizes.values()) else ():
+                if is_full and sizes[name] >= MIN_LINKED_BYTES:  # It would make all later jobs fail too.
+                    break
                 (kept_dir / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 _link_or_copy(job_dir / name, kept_dir / name)
                 is_kept = True

@@ -451,10 +451,9 @@ class JobFiles:
                 )
                 raise TaskFailedError(FailureCause.REJECTED, message)
             entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
-            undeclared = list[str]()
             if entries and not spec.outputs:
-                upstream = await files.load(dispatch.layers)
-                entries, undeclared = await run_in_thread(_add_bases, entries, upstream)
+                upstream, published = await files.load(dispatch.layers), PathPatterns(spec.published)
+                entries = await run_in_thread(lambda: [_add_base(entry, upstream, published) for entry in entries])
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
             outputs = await files.add_iteration(Manifest(entries), dispatch)
             digest = await retry(files.save, outputs) if outputs else ""
@@ -464,11 +463,6 @@ class JobFiles:
             assignment.files = _TASK_FILES.validate_python((digest, output_digest, inputs, input_digest))
         except ValidationError:
             raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
-        if undeclared:
-            warnings.append(
-                f"changed {format_names(undeclared)}, which another task declares; `publish` and tasks that do not "
-                "need this one get the old version, unless you list it in this task's outputs"
-            )
         if collected.changed:
             project_dir = await run_in_thread(self.get_project_dir, spec)
             own = PathPatterns(str(Path(project_dir or "/", name)) for name in written)
@@ -528,17 +522,15 @@ async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..
             await backoff.wait()
 
 
-def _add_bases(entries: Sequence[Entry], upstream: FileView) -> tuple[list[Entry], list[str]]:
-    """Return undeclared outputs with their `base`, and the paths of the declared files that they have changed."""
-    found, changed = list[Entry](), list[str]()
-    for entry in entries:
-        if entry.kind != "file" or entry.path.startswith(".values/"):
-            found.append(entry)
-            continue
-        old = next((e for e in upstream.select(entry.path) if (e.path, e.kind) == (entry.path, "file")), None)
-        found.append(entry._replace(base=old.digest if old else EMPTY_DIGEST))
-        changed += [entry.path] if old and not old.base and old.digest != entry.digest else []
-    return found, changed
+def _add_base(entry: Entry, upstream: FileView, published: PathPatterns) -> Entry:
+    """Return an undeclared output with its `base`. Raise `TaskFailedError` if another version of it is published."""
+    if entry.kind != "file" or entry.path.startswith(".values/"):
+        return entry
+    old = next((e for e in upstream.select(entry.path) if (e.path, e.kind) == (entry.path, "file")), None)
+    if old and not old.base and old.identity != entry.identity and entry.path in published:
+        message = f"the job changed {entry.path}, but `publish` waits only for the tasks that declare it"
+        raise TaskFailedError(FailureCause.REJECTED, f"{message}; list it in this task's outputs")
+    return entry._replace(base=old.digest if old else EMPTY_DIGEST)
 
 
 def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], produced: Sequence[str]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -232,6 +233,22 @@ def test_collecting_can_be_repeated_after_a_crash(jobs: Jobs, monkeypatch: pytes
         with pytest.raises(StopIteration):
             workspace.collect()
     assert [jobs.store.read(entry.key) for entry in workspace.collect().entries] == [b"1\n", b"2\n", b"3\n"]
+
+
+def test_full_disk_names_the_input(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
+    inputs = jobs.run("echo a > in")
+    with open("/dev/full", "wb", buffering=0) as full:  # noqa: PTH123
+        monkeypatch.setattr(os, "pwrite", lambda _descriptor, data, _offset: full.write(data))
+        with pytest.raises(OSError, match="No space left on device: 'in'"):
+            jobs.start(inputs)
+
+
+def test_large_files_of_a_failed_job_are_not_kept_on_a_full_disk(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
+    workspace, directory = jobs.start()
+    bash("truncate -s 16M large; echo failed > log", directory)
+    usage = shutil.disk_usage(directory)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=0))
+    assert bash("ls", Path(workspace.keep_failed().directory)) == "log\n"
 
 
 def test_purged_directory_is_a_lost_attempt(jobs: Jobs) -> None:

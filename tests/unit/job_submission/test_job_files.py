@@ -32,7 +32,7 @@ def bash(script: str, directory: Path) -> str:
 
 
 class Jobs:
-    """Runs the jobs of one run. `stdout` and `warnings` are those of the latest one."""
+    """Runs the jobs of one run. `stdout` is that of the latest one."""
 
     def __init__(self, root: Path) -> None:
         self.project, self._site, self._count = root / "project", SiteLayout("local", root / "site"), 0
@@ -41,7 +41,7 @@ class Jobs:
         access = LocalAccess(trusts_workflows=True)
         host = LocalJobHost(self._site, access)
         self._files = JobFiles(host, SiteFiles(self._site), access, UrlInputFetcher(self._site))
-        self.stdout, self.warnings = "", list[str]()
+        self.stdout = ""
 
     async def run(self, script: str, layers: Sequence[Layer] = (), n: int = 0, **fields: Any) -> list[Layer]:
         """Run a job, and return the layer with its outputs, if it has any."""
@@ -54,7 +54,7 @@ class Jobs:
         assignment = AssignedAttempt(dispatch, self._site, "0" * 32, InstanceId("b1"), None, discard_log)
         await self._files.stage(assignment, spec := JobSpec.model_validate(body), {}, print)
         self.stdout = bash(script, self._files.get_job_dir(dispatch, spec))
-        self.warnings = await self._files.collect(assignment, spec, print)
+        await self._files.collect(assignment, spec, print)
         assert assignment.files is not None
         return [Layer(dispatch.n, assignment.files.outputs)] if assignment.files.outputs else []
 
@@ -134,6 +134,8 @@ async def test_undeclared_change_of_a_file_that_was_delivered_to_the_project_fai
         await jobs.run(script, layers, **PROJECT)
 
 
-async def test_undeclared_change_of_a_declared_output_gives_a_warning(jobs: Jobs) -> None:
-    await jobs.run("echo b >> f; echo b >> g", await jobs.run("echo a > f", outputs=["f"]) + await jobs.run("ls > g"))
-    assert [warning.partition(";")[0] for warning in jobs.warnings] == ["changed f, which another task declares"]
+async def test_undeclared_change_of_a_published_output_fails(jobs: Jobs) -> None:
+    layers = await jobs.run("echo a > f; echo a > g", outputs=["f", "g"])
+    await jobs.run("echo b >> g", layers, published=["f"])
+    with pytest.raises(TaskFailedError, match="the job changed f, but `publish`"):
+        await jobs.run("echo b >> f", layers, published=["f"])

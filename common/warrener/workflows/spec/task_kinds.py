@@ -201,7 +201,7 @@ class ResourcesSpec(TaskKindSpec):
 UNRENDERED_CONTEXT = {"unrendered": True}
 """The validation context for a spec whose templates have not been rendered yet."""
 
-DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory", "results_dir"})
+DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory", "results_dir", "published"})
 """The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
 
 LITERAL_FIELDS = {
@@ -448,6 +448,8 @@ class WorkflowDirectorySpec(TaskKindSpec):
     """Whether the task is known to read files from the directory; see `directory.py`."""
     results_dir: SkipJsonSchema[str] = "results"
     """The directory that the workflow publishes to, relative to its own, or empty if it is somewhere else."""
+    published: SkipJsonSchema[tuple[str, ...]] = ()
+    """For a command without outputs, the paths and patterns that the workflow publishes."""
 
 
 def _validate_published_path(value: str, info: ValidationInfo) -> str:

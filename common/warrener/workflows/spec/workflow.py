@@ -338,6 +338,8 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
             if sources and any(word.text in sources for word in iter_mentioned_paths(task.spec)):
                 task.spec["needs_directory"] = True
             task.spec.update(job_fields)
+            if publish and not task.spec.get("outputs") and "function" not in task.spec:
+                task.spec["published"] = [normalize_path(to_wildcards(text)) for text in publish["files"]]
 
     def apply_to_sensors(task: TaskSpec) -> TaskSpec:
         awaits = [condition | fields if "file" in condition else condition for condition in task.data["awaits"]]
