@@ -53,7 +53,7 @@ class FileReferenceQueries(BaseQueries):
         """Yield `run`, `files` and `wait_state` of those tasks of some runs that may refer to manifests."""
         has_manifests = tasks.c.files.is_not(None) | tasks.c.wait_state.contains('"merged_', autoescape=True)
         query = select(*tasks.c["run", "files", "wait_state"]).where(self._is_in(tasks.c.run, ids), has_manifests)
-        yield from self._connection.execute(query).tuples()
+        yield from ((row.run, row.files, row.wait_state) for row in self._connection.execute(query))
 
     def list_deployed_packages(self, project: str) -> set[str]:
         """Return the uploads of all versions of a project's deployments."""
