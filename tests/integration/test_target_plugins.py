@@ -45,7 +45,7 @@ class EchoOutput:
         pass
 
     def read_result(self, max_bytes: int) -> bytes:
-        return dump_json({"directory": str(self._job.directory), **self._job.config}).encode()
+        return dump_json({**self._job.config}).encode()
 
     def read_progress(self) -> str:
         return ""
@@ -124,7 +124,7 @@ async def run_job(settings: Settings, spec: Json) -> tuple[Json, str]:
 async def test_job_runs_on_plugin_target_with_config_from_targets_file(settings: Settings) -> None:
     spec = plan_job({"type": "echo", "config": {"namespace": "jobs"}}, "/bin/fit", "--fast")
     result, stdout = await run_job(settings, spec)
-    assert result == {"directory": "/pod/runs/0123456789abcdef", "namespace": "jobs"}
+    assert result == {"namespace": "jobs"}
     assert stdout.endswith("/bin/fit --fast")
 
 

@@ -87,6 +87,7 @@ system.
 _MAX_CONCURRENT_BUILDS = 100
 _ERROR_FILE_LINES = 15
 _SLOW_START_S = 5.0
+_STOPPED_COLLECTION_TIMEOUT_S = 30.0
 _NO_JOB = Job((), Path())
 _NO_SECRETS = SecretRedactor(())
 
@@ -241,11 +242,11 @@ class JobExecutor:
         assignment.timeout_start_s = float("inf")
         try:
             output, used = await _shield_from_stop(assignment, progress.read_with_retry(reading))
-            await _shield_from_stop(assignment, self._collect_outputs(assignment, used))
+            await _limit_after_stop(assignment, self._collect_outputs(assignment, used))
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
                 errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
-                await _shield_from_stop(assignment, self._examine_failure(assignment, error, errors, redactor))
+                await _limit_after_stop(assignment, self._examine_failure(assignment, error, errors, redactor))
             raise
         crash_point("worker.outputs-stored")
         return output
@@ -606,6 +607,23 @@ async def _shield_from_stop(assignment: AssignedAttempt, awaitable: Coroutine[An
             task.cancel()
             raise
         return await _await_uninterrupted(task)
+
+
+async def _limit_after_stop(assignment: AssignedAttempt, awaitable: Coroutine[Any, Any, None]) -> None:
+    """Await work on a finished job's files. A stopped attempt gives it up soon, because their host may be down."""
+    task = asyncio.ensure_future(awaitable)
+    try:
+        if assignment.stop_reason is None:
+            await asyncio.wait({task})
+    except asyncio.CancelledError:
+        if assignment.stop_reason is None:
+            task.cancel()
+            raise
+    if not task.done():
+        await _await_uninterrupted(asyncio.wait({task}, timeout=_STOPPED_COLLECTION_TIMEOUT_S))
+    if task.cancel():
+        raise asyncio.CancelledError
+    task.result()
 
 
 async def _await_uninterrupted(awaitable: Coroutine[Any, Any, T] | asyncio.Future[T]) -> T:

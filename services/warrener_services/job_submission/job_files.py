@@ -46,6 +46,7 @@ from warrener.files.manifest import (
 )
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
+from warrener.fs.safe_io import open_regular_file
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import (
@@ -107,7 +108,7 @@ class _Batch:
             self._programs[name, path] = ""
             with suppress(OSError, ValueError):
                 if (found := shutil.which(name, path=path)) and found.startswith("/"):
-                    with Path(found).open("rb") as file:
+                    with open_regular_file(Path(found).resolve()) as file:
                         self._programs[name, path] = self.files.local.digests.get_digest(file.fileno())
         return self._programs[name, path]
 

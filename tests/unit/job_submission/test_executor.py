@@ -113,17 +113,17 @@ async def test_job_that_was_lost_without_a_worker_is_reported_with_its_id(tmp_pa
 async def test_cancel_does_not_wait_for_the_unreachable_files_of_a_finished_job(
     has_ended: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(executor, "_STOPPED_LISTING_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(executor, "_STOPPED_COLLECTION_TIMEOUT_S", 0.01)
     queue = QueueingTarget(JobFinished(0, 1.0))
     queue.takes.set()
     worker, outage = JobExecutorHarness(tmp_path, target=queue), asyncio.Event()
-    listing = Mock(side_effect=lambda _: outage.wait())
-    worker.executor._ephemeral = Mock(list_written_files=listing)
+    collect = Mock(side_effect=lambda *_: outage.wait())
+    monkeypatch.setattr(worker.files.host, "collect", collect)
     assignment = worker.make_assignment(outputs=["out"])
     queue.states = {assignment.ref: JobFinished(0, 1.0)} if has_ended else {}
     task = asyncio.create_task(worker.executor.execute(assignment))
     try:
-        await wait_until(lambda: listing.called if has_ended else queue.calls)
+        await wait_until(lambda: collect.called if has_ended else queue.calls)
         assignment.stop_reason = "cancelled"
         task.cancel()
         await wait_until(task.cancelled)

@@ -40,7 +40,8 @@ def assignment(dispatch):
 
 def make_job(tmp_path, **body):
     dispatch = make_dispatch(**body)
-    return build_job(dispatch, assignment(dispatch).parse_spec(JobSpec), tmp_path, BASE, tmp_path)
+    attempt = assignment(dispatch)
+    return build_job(dispatch, attempt.parse_spec(JobSpec), tmp_path, BASE, tmp_path, site=attempt.site)
 
 
 def test_job_env_has_run_task_and_attempt(tmp_path):

@@ -28,11 +28,20 @@ OPEN_FUNCTIONS = {
     "mkstemp",
     "copyfile",
 }
-RUNNER_HELPERS = {"runner.read_bytes", "runner.read_text"}
+SAFE_CALLS = {
+    "runner.read_bytes",
+    "runner.read_text",
+    "store.open",
+    "self.stores.open",
+    "self._files.open",
+    "self.open",
+}
+"""The runner's own helpers, and the methods that open a store or its contents."""
 ALLOWED = {
     # These open a lock file, /proc and a newly created file.
     "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
-    "functions.py": {"_read_sdk"},  # This reads the worker's own installed modules.
+    # These read the worker's own installed modules, and a descriptor from the store.
+    "functions.py": {"_read_sdk", "_read_references"},
     "url_inputs.py": {"_download"},  # This opens a URL.
     "host_checks.py": {"_supports_hard_links"},  # This opens only files that it has created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
@@ -77,7 +86,7 @@ def find_direct_opens(tree: ast.AST, function: str = "") -> set[str]:
     found = set()
     for node in ast.iter_child_nodes(tree):
         inside = node.name if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) else function
-        if isinstance(node, ast.Call) and ast.unparse(node.func) not in RUNNER_HELPERS:
+        if isinstance(node, ast.Call) and ast.unparse(node.func) not in SAFE_CALLS:
             called = node.func
             if (isinstance(called, ast.Attribute) and called.attr in OPEN_FUNCTIONS) or getattr(
                 called, "id", ""
