@@ -99,9 +99,11 @@ MATRIX = [
     # These routes leave out the runs that they do not find.
     *expect("viewer object", "401 401 200 200 200 200 200 200 200 200 200",
         ("POST ~/runs/results", {"runs": ["$failed_run"]})),
+    *expect("submitter object", "401 401 404 404 404 403 403 403 200 200 200",
+        ("POST ~/runs/$new_run/check-inputs", {})),
     *expect("submitter object", "401 401 404 404 404 403 403 403 202 202 202",
         "POST ~/runs/$new_run/cancel", "POST ~/runs/$new_cancelled_run/rerun",
-        ("POST ~/runs/$new_run/check-inputs", {}), "POST ~/runs/$new_run/pause",
+        "POST ~/runs/$new_run/pause",
         "POST ~/runs/$new_paused_run/resume", "POST ~/runs/$new_driven_run/drive",
         ("POST ~/runs/$new_run/skip", {"task": "gate"}), ("POST ~/runs/$new_run/approve", {"task": "gate"}),
         ("POST ~/runs/$new_run/throttle", {"max_parallel": 1}), ("POST ~/runs/$new_run/change", {"priority": 2})),
