@@ -174,9 +174,9 @@ def test_request_decides_which_server_it_needs(method: str, path: str, needs_ful
     assert (request.needs_full_server, request.affected_runs) == (needs_full_server, runs)
 
 
-def test_inherited_environment_omits_warrener_and_shell_variables(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "environ", {"R_LIBS": "/r", "WARRENER_TOKEN": "x", "warrener_token": "x", "PWD": "/"})
-    assert get_base_env(inherit_all=True).keys() - get_base_env().keys() == {"R_LIBS"}
+def test_inherited_environment_omits_warrener_and_shell_variables() -> None:
+    environ = {"R_LIBS": "/r", "WARRENER_TOKEN": "x", "warrener_token": "x", "PWD": "/"}
+    assert get_base_env(environ, inherit_all=True).keys() - get_base_env(environ).keys() == {"R_LIBS"}
 
 
 def test_server_can_be_started_before_any_slow_import() -> None:

@@ -61,7 +61,7 @@ def _print_result(done: CleanupView, verb: str, *, has_table: bool = True) -> bo
     if rows and has_table:
         print_table(("WHAT", "COUNT", "SIZE", "WHERE"), rows, right=("COUNT", "SIZE"))
     size, has_items = format_size(sum(item.size_bytes for item in done.items)), bool(rows or done.cache_entries)
-    summary = f"{verb} {size}. Cached results: {done.cache_entries:,}." if has_items else "Nothing to delete."
+    summary = f"{verb} {size} and {done.cache_entries:,} cached results." if has_items else "Nothing to delete."
     print_line(f"{summary} Runs that keep their files: {done.kept_runs:,}.")
     for problem in (*done.warnings, *done.errors):
         print_stderr(f"warrener: {problem}")
