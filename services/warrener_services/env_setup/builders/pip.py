@@ -104,7 +104,7 @@ for dist in importlib.metadata.distributions():
 _LOCAL_PATH_PATTERN = re.compile(
     r"""
       (?<![\w+]) file: (?://[\w.-]*+)? (?P<url> [/$] [^\s"'\#]*+ )
-    | (?: ^ | (?<![^\w\s\]]) @ | ^\s*+ (?:-f|--find-links) =? ) [ \t]*+ (?P<path> [/$] [^\s;\[]*+ )
+    | (?: ^ | (?<![^\w\s\]]) @ | ^[^\S\n]*+ (?:-f|--find-links) =? ) [ \t]*+ (?P<path> [/$] [^\s;\[]*+ )
     | \bpath \s*+ = \s*+ ["'] (?P<locked> / [^"']*+ )      # in a pylock.toml
     """,
     re.VERBOSE | re.MULTILINE,
