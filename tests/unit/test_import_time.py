@@ -95,7 +95,7 @@ def test_client_imports_only_message_modules_that_it_needs() -> None:
         "print(*(name for name in sys.modules if 'warrener.messages.' in name))"
     )
     assert set(printed_by(script).split()) == {
-        f"warrener.messages.{name}" for name in ("base", "control", "heartbeats", "usage_and_progress")
+        f"warrener.messages.{name}" for name in ("base", "heartbeats", "usage_and_progress")
     }
 
 

@@ -26,7 +26,6 @@ from warrener.core.pools import qualify_worker
 from warrener.core.task_kinds import TaskKind
 from warrener.files.local_access import LocalAccess
 from warrener.fs.site_layout import SiteLayout
-from warrener.maintenance.collector import evict_cached_contents
 from warrener.membership.base import ClusterMembership
 from warrener.membership.factory import open_membership
 from warrener.messages.heartbeats import MAX_FILE_ROOTS, HostAttributes, get_worker_resources
@@ -157,6 +156,8 @@ def _start_background_tasks(service: WorkerService, membership: ClusterMembershi
         GossipTagPublisher(membership, identity.name, service.get_tag, service.heartbeats.set_member).run()
     ]
     if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
+        from warrener.maintenance.collector import evict_cached_contents
+
         coroutines += [
             evict_cached_contents(identity.site),
             watch_site(identity.site, identity.kind, service.heartbeats.set_site_inventory),

@@ -39,7 +39,6 @@ from warrener.messages.base import MAX_TAGS, ProjectText, TagText
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener.workflows.spec.params import parse_params
 from warrener_services.gateway.audit import add_audit_project
-from warrener_services.gateway.changed_inputs import find_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
@@ -372,6 +371,8 @@ async def rerun_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[B
     result for a run that has nothing to rerun contains a `problem`. If a scheduler rejects a command later, the run's
     `audit_log` says why.
     """
+    from warrener_services.gateway.changed_inputs import find_changed_inputs
+
     ids = [] if request.dry_run else await _resolve_run_ids(gateway, request.runs)
     details, problems = dict[str, str](), dict[str, str]()
     for run in await gateway.read(lambda tx: [row for row in tx.runs.load(ids).values() if not _check_rerun(tx, row)]):
