@@ -24,6 +24,7 @@ from warrener.messages.dispatches import RunSite
 from warrener.messages.files import Layer
 from warrener.messages.run_files import (
     LAYER_PAGE,
+    LISTED_FILE_BYTES,
     MAX_LISTED_PATHS,
     PAGE_BYTES,
     PAGE_ENTRIES,
@@ -44,7 +45,6 @@ _ABANDONED_S = 60.0
 _MAX_RUNNING = 32
 _MAX_PAGES = 300
 _MAX_LINK_HOPS = 16
-_LISTED_FILE_BYTES = 120
 _UNSUPPORTED_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters, and the surrogates that stand for the bytes of a name that is not UTF-8."""
 _LOST_MESSAGE = "it is no longer stored; to create it again, rerun its task"
@@ -190,7 +190,7 @@ async def _list_files(layers: Sequence[Layer], start: int, files: RunFiles) -> R
     found = ((one.task, entry) for one in layers for entry in manifests.get(one.manifest, ()) if entry.kind == "file")
     listed, size_bytes, end = list[ListedFile](), 0, None
     for task, entry in islice(found, start, None):
-        if (size_bytes := size_bytes + len(ascii(entry.path)) + _LISTED_FILE_BYTES) > PAGE_BYTES:
+        if (size_bytes := size_bytes + len(ascii(entry.path)) + LISTED_FILE_BYTES) > PAGE_BYTES:
             end = start + len(listed)
             break
         digest = "" if entry.digest == compute_fast_digest(entry) else entry.digest

@@ -8,7 +8,7 @@ from typing import Annotated, Final, NamedTuple
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString
+from warrener.core.field_types import MAX_INT32, MessageText, SanitizeForStorage, ShortString
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, MessageModel
 
@@ -17,10 +17,15 @@ MAX_KEY_FILES, MAX_KEY_FILE_NAME_CHARS = 100, 200
 MAX_LAYERS = 4_000
 """The maximum number of manifests in one dispatch. More are first combined by a `MergeRequest`."""
 MAX_MISSING_TASKS = 5_000
+MAX_QUERIES = 200
+"""The maximum number of `InputQuery` objects in one message."""
 
 FILES_FIELD: Final = "files_request"
 """The field in the body of a dispatch that holds a `FilesRequest`, instead of a job or files to stage."""
 
+LayerTask = Annotated[int, Field(ge=-MAX_INT32, le=MAX_INT32)]
+"""The number of a task. Negative numbers mark layers that no single task has produced."""
+UnixTime = Annotated[float, Field(ge=-1e12, le=1e12, allow_inf_nan=False)]
 _ShortDigest = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")]
 _OPTIONAL_DIGEST_PATTERN = re.compile(r"^(?:[0-9a-f]{64})?$")
 _OptionalDigest = Annotated[str, StringConstraints(pattern=_OPTIONAL_DIGEST_PATTERN.pattern)]
@@ -29,7 +34,7 @@ _OptionalDigest = Annotated[str, StringConstraints(pattern=_OPTIONAL_DIGEST_PATT
 class Layer(NamedTuple):
     """The outputs of an upstream task, or of several. `is_direct` says whether the reader has an edge from it."""
 
-    task: int
+    task: LayerTask
     manifest: DigestText
     is_direct: bool = False
 
@@ -73,13 +78,13 @@ UNKNOWN_MANIFEST: Final = "0" * 64
 class InputQuery(MessageModel):
     """A request for the digests of what a job would read."""
 
-    n: int
+    n: LayerTask
     job: dict[str, Json]
     """The rendered spec of the job, or that of a stage task."""
     layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
     is_fast: bool = False
     """Whether the size and modification time of an absolute input stand for its content."""
-    time_s: float | None = None
+    time_s: UnixTime | None = None
     """Asks only for a `change` since this Unix time, at which the task ended or, if it is running, was dispatched."""
     recorded: TaskFiles | None = None
     """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
@@ -88,7 +93,7 @@ class InputQuery(MessageModel):
 class InputDigests(MessageModel):
     """The answer to an `InputQuery`, or the reason why there is none."""
 
-    n: int
+    n: LayerTask
     digest: _ShortDigest = ""
     """Covers all files, programs and inherited variables that the job uses."""
     parts: dict[Annotated[str, Field(max_length=MAX_KEY_FILE_NAME_CHARS), SanitizeForStorage], ShortString] = Field(
@@ -97,7 +102,7 @@ class InputDigests(MessageModel):
     """A digest for each of those, by name. Too many files are combined by directory."""
     project_outputs: _ShortDigest | None = None
     """For a job that writes its outputs in the workflow's directory, the `content_digest` of what is there now."""
-    missing: list[int] = Field(default=[], max_length=MAX_MISSING_TASKS)
+    missing: list[LayerTask] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
     change: MessageText = ""
     """What has changed since the task read its inputs, if anything."""
@@ -115,7 +120,7 @@ class MergeRequest(MessageModel):
 class FilesRequest(MessageModel):
     """Work on files for other tasks of a run. At most one field is set."""
 
-    queries: list[InputQuery] = Field(default=[])
+    queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
     """The task's output is a list with the `InputDigests` of as many of them as fit into one report."""
     merge: MergeRequest | None = None
     delete_temporary: DigestText | None = None

@@ -10,11 +10,13 @@ from warrener.core.field_types import LongString, MessageText
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, MessageBody, MessageModel, ProjectText, RunIdText
 from warrener.messages.dispatches import UploadDownloadLink
-from warrener.messages.files import MAX_LAYERS, InputDigests, InputQuery, Layer
+from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, InputQuery, Layer, LayerTask, UnixTime
 
 PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
 PAGE_ENTRIES = 500
+LISTED_FILE_BYTES = 120
+"""The size of a `ListedFile` in a page, without its path."""
 MAX_LISTED_PATHS = 20
 MAX_DRY_RUN_TASKS = 20_000
 """The maximum number of tasks and items in a dry run."""
@@ -38,8 +40,8 @@ class CleanupOrder(MessageModel):
     """The `task` of a layer that is the manifest of an upload."""
 
     runs: dict[RunIdText, Literal["finished", "expired", "unknown"]] = Field(max_length=MAX_CLEANED_RUNS)
-    decided_s: float
-    spared_s: float
+    decided_s: UnixTime
+    spared_s: UnixTime
     installation: MessageText
     """Identifies the gateway's database among those that share a bucket."""
     is_dry_run: bool
@@ -81,7 +83,7 @@ class RunFileRequest(MessageBody):
     pages: dict[DigestText, Annotated[list[Layer], Field(max_length=MAX_LAYERS)]] = Field(default={}, max_length=1)
     path: _Path = ""
     start: int = Field(default=0, ge=0, le=2**50)
-    queries: list[InputQuery] = Field(default=[])
+    queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
     glob: dict[str, Json] | None = None
     """A `GlobListingSpec`."""
     code_address: UploadDownloadLink | None = None
@@ -109,7 +111,7 @@ class DirectoryEntry(MessageModel):
 class ListedFile(NamedTuple):
     """A file in the manifest of the layer with the number `task`. `digest` is empty if the file was never read."""
 
-    task: int
+    task: LayerTask
     path: _Path
     size_bytes: _Size
     digest: Annotated[str, Field(max_length=64)]
@@ -150,14 +152,14 @@ class RunFileResponse(MessageBody):
     """The files that are only in another store."""
     lost: AbsentFiles = AbsentFiles()
     """The files that are no longer stored."""
-    answers: list[InputDigests] = Field(default=[])
-    files: list[ListedFile] = Field(default=[])
+    answers: list[InputDigests] = Field(default=[], max_length=MAX_QUERIES)
+    files: list[ListedFile] = Field(default=[], max_length=PAGE_BYTES // LISTED_FILE_BYTES)
     runs: list[RunIdText] = Field(default=[], max_length=MAX_CLEANED_RUNS)
     freed: list[FreedSpace] = Field(default=[], max_length=100)
     warnings: list[MessageText] = Field(default=[], max_length=100)
     """Why a cleanup has kept files that may be unused."""
     problems: list[MessageText] = Field(default=[], max_length=100)
     """What a cleanup could not delete."""
-    tasks: list[int] = Field(default=[], max_length=MAX_DRY_RUN_TASKS)
+    tasks: list[LayerTask] = Field(default=[], max_length=MAX_DRY_RUN_TASKS)
     """The tasks of the layers whose manifests, or whose temporary outputs, are missing."""
     items: list[Json] | None = Field(default=None, max_length=MAX_DRY_RUN_TASKS + 1)

@@ -18,7 +18,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import UploadDownloadLink
-from warrener.messages.files import MAX_LAYERS, InputDigests, InputQuery, Layer
+from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, InputQuery, Layer
 from warrener.messages.run_files import LAYER_PAGE, RunFileRequest, RunFileResponse
 from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.context import GatewayContext
@@ -26,7 +26,7 @@ from warrener_services.gateway.context import GatewayContext
 REPLY_TIMEOUT_S = 10.0
 """A worker replies sooner than this, if only to say that the result is pending."""
 _MAX_INLINE_LAYERS = 100
-_MAX_BATCH_QUERIES, _MAX_BATCH_BYTES = 200, 256 * 1024
+_MAX_BATCH_BYTES = 256 * 1024
 _MAX_SILENT_WORKERS = 2
 _MAX_PAGE_ROUNDS = 3
 _UPLOAD_URL_TTL = timedelta(hours=1)
@@ -197,7 +197,7 @@ def _split(queries: Sequence[InputQuery]) -> Iterator[list[InputQuery]]:
     batch, size_bytes = list[InputQuery](), 0
     for query in queries:
         query_bytes = len(query.model_dump_json())
-        if batch and (len(batch) == _MAX_BATCH_QUERIES or size_bytes + query_bytes > _MAX_BATCH_BYTES):
+        if batch and (len(batch) == MAX_QUERIES or size_bytes + query_bytes > _MAX_BATCH_BYTES):
             yield batch
             batch, size_bytes = [], 0
         batch.append(query)

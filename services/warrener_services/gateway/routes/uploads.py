@@ -59,7 +59,7 @@ async def get_directory_access(
     path: Annotated[DirectoryPath, Query(description="The workflow's directory.")],
     project: ProjectDep,
     gateway: GatewayDep,
-    inode: Annotated[int | None, Query(ge=0, description="Its inode number on the client's host.")] = None,
+    inode: Annotated[int | None, Query(ge=0, le=2**64, description="Its inode number on the client's host.")] = None,
 ) -> DirectoryAccessView:
     """Return whether the project's workers can read a directory in place."""
     return DirectoryAccessView(is_shared=await _is_directory_shared(gateway, project, path, inode))

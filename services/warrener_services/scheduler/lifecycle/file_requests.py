@@ -29,7 +29,7 @@ from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key
 from warrener.files.manifest import NO_TASK
-from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, InputDigests, parse_task_files
+from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, MAX_QUERIES, InputDigests, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
@@ -53,7 +53,7 @@ from warrener_services.scheduler.tick.tick import Tick
 IRREPRODUCIBLE_FIELD = "irreproducible"
 """The field of a `rerun` command that selects the producers whose outputs came out differently."""
 
-_MAX_BATCH_QUERIES, _MAX_BATCH_BYTES = 200, 256 * 1024
+_MAX_BATCH_BYTES = 256 * 1024
 _MAX_RECREATIONS = 5
 """How often a task's outputs are created again before its readers fail, in case something keeps deleting them."""
 _MAX_MISSING_ROUNDS = 100
@@ -184,7 +184,7 @@ def send_input_queries(tick: Tick) -> None:
         pending = queries[::-1]
         while pending:
             batch, size_bytes = [pending.pop()], 0
-            while pending and len(batch) < _MAX_BATCH_QUERIES:
+            while pending and len(batch) < MAX_QUERIES:
                 if (size_bytes := size_bytes + len(batch[-1][1])) + len(pending[-1][1]) > _MAX_BATCH_BYTES:
                     break
                 batch.append(pending.pop())
