@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from functools import cache
+from itertools import zip_longest
 from random import Random
 from typing import Any
 
@@ -60,6 +61,9 @@ def distort(value: Any, schema: dict[str, Any], definitions: dict[str, Any], rng
                 if name not in IDENTIFIERS and (is_needed or rng.random() < (0.3 if value else 0.7)):
                     fields[name] = distort(fields.get(name), field, definitions, rng)
             return fields
+        case "array" if "prefixItems" in schema:  # A named tuple.
+            items = zip_longest(value or (), schema["prefixItems"])
+            return [distort(item or part.get("default"), part, definitions, rng) for item, part in items]
         case "array":
             return [distort(item, schema["items"], definitions, rng) for item in value or ()]
         case "integer":

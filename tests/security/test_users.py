@@ -373,8 +373,7 @@ async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Co
     await root.apply({"targets": {"hpc": {"account": "per owner", "accounts": {"ada": "ada42"}}}})
     for attempt in (
         partial(bob.change, params={"day": "x"}),
-        partial(bob.change, task="plot", fields={"argv": ["id"]}),
-        partial(bob.add, workflow=edited),
+        partial(bob.drive, tasks=edited["tasks"]),
         partial(bob.skip, task="plot", succeeded=True, output="x"),
     ):
         with pytest.raises(ForbiddenError, match="personal account"):

@@ -178,17 +178,21 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     assert len(set(names)) == len(names)
     methods = {name for name in dir(AsyncClient) if name[0] != "_"}
     without_client_method = {
-        "download_chunk",
+        "download_chunks",
         "download_log",
         "download_run_value",
+        "find_missing",
+        "get_directory_access",
         "get_file_page",
+        "get_manifest",
         "get_output_page",
         "get_schema",
         "ingest_raw",
         "poll_results",
         "receive_webhook",
+        "register_manifest",
         "stream_events",
-        "upload_chunk",
+        "upload_chunks",
     }
     with_common_verb = {
         f"{verb}_{kind.plural if verb == 'list' else kind.name}".replace("-", "_")

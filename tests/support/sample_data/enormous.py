@@ -25,6 +25,7 @@ from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, build_annotations
 from warrener.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow
+from warrener.messages.files import TaskFiles
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.maps import MIN_ACTIVE_ITEMS
 from warrener.workflows.planning.definition import WorkflowDefinition, _compute_digest
@@ -202,6 +203,7 @@ def _finish(task: TaskRow, finished_at: datetime, state: TaskState) -> None:
     task.state, task.finished_at = state, finished_at
     if state is TaskState.SUCCEEDED:
         task.output, task.exit_code = '{"exit_code":0}', 0
+        task.files = TaskFiles(input_digest="0").text
     elif state is TaskState.FAILED:
         task.cause, task.exit_code, task.message = "exit", 1, "exited with code 1: the image has no valid pixels"
         task.excused = task.policy.allow_failure or None
