@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.terminal import Terminal
 from warrener.client.sync_client import Client
+from warrener.core.errors import ConflictError
 
 
 @pytest.fixture(scope="module")
@@ -191,3 +192,21 @@ def test_files_that_a_job_has_written_in_place_are_not_changed_inputs(project: P
     assert project.client.check_inputs(run) == ""
     project.write("data.txt", "b\n")
     assert project.client.check_inputs(run) == "data.txt changed (read by edit)"
+
+
+def test_rerun_is_rejected_after_an_edit_of_an_item_file_or_a_move_of_the_project(project: Project) -> None:
+    task = "{for_each: {lines: samples.txt}, outputs: 'o/{{ item }}', shell: 'touch {{ outputs }}'}"
+    project.write("w.yaml", f"workflow: listed\npublish: [o/]\ntasks:\n  a: {task}")
+    project.write("samples.txt", "A\n")
+    run = project.client.submit(project.root / "project/w.yaml").wait().id
+    assert project.client.check_inputs(run) == ""
+    project.write("samples.txt", "C\n")
+    for options in ({}, {"fresh_items": True, "skip_downstream": True}):
+        with pytest.raises(ConflictError, match=r"samples.txt has changed .* --with FILE"):
+            project.client.rerun(run, ["a"], **options)
+    moved = (project.root / "project").rename(project.root / "moved")
+    for skip_downstream in (False, True):
+        with pytest.raises(ConflictError, match=r"has been moved.* --with FILE"):
+            project.client.rerun(run, ["a"], skip_downstream=skip_downstream)
+    project.client.get_run(project.client.rerun(run, workflow=moved / "w.yaml").id).wait()
+    assert [path.name for path in (moved / "results/o").iterdir()] == ["C"]

@@ -16,8 +16,8 @@ A workflow can reference files in its directory. Their contents are embedded in 
     conda: environment.yml                the file lists a job's packages, as it can for `pip`
 
 The client that submits the workflow reads these files, and only from within the workflow's directory, because the
-workflow may be untrusted. The gateway never reads them. A file with `made_by` does not exist yet at submission, and is
-handled by `warrener.workflows.planning.map_items`.
+workflow may be untrusted. `embedded_files.py` detects later edits. A file with `made_by` does not exist yet at
+submission, and is handled by `warrener.workflows.planning.map_items`.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
 from warrener.fs.safe_io import read_text_limited
+from warrener.workflows.embedded_files import EMBEDDED_FILES_FIELD, RecordingFileReader
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.software_files import SoftwareFileInliner
 from warrener.workflows.sources import find_source_paths
@@ -261,11 +262,15 @@ def load_workflow(
     locate = build_locator(name, lines)
     if isinstance(path_or_text, Path):
         problems: list[ValidationProblem] = []
-        directory = ConfinedFileReader(path_or_text.parent)
-        value = inline_files(value, directory, lambda other: parse_yaml(directory.read(other), other)[0], problems)
+        directory = RecordingFileReader(path_or_text.parent)
+        value = inline_files(
+            value, directory, lambda other: parse_yaml(directory.read_definition(other), other)[0], problems
+        )
         value = inline_software_files(value, directory, problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
+        if directory.digests:
+            value = {**value, EMBEDDED_FILES_FIELD: directory.digests}
         if "directory" not in (overrides or {}):
             value = set_directory({**value, **(overrides or {})}, path_or_text.parent)
     definition = WorkflowDefinition.parse({**value, **(overrides or {})}, locate=locate)

@@ -6,10 +6,12 @@ key that can, unless an upstream task runs again. Job workers compute the curren
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.errors import ConflictError, TaskFailedError
@@ -22,6 +24,7 @@ from warrener.db.rows.run_commands import CHANGED_FIELD
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import WORK_STATES, TaskRow
 from warrener.messages.files import InputQuery, parse_task_files
+from warrener.workflows.embedded_files import check_embedded_files, suggest_linked_run
 from warrener.workflows.planning.task_results import load_task_results
 from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec, resolve_spec
 from warrener.workflows.source_digests import get_local_path
@@ -61,8 +64,9 @@ async def find_changed_inputs(gateway: GatewayContext, run: RunRow, env_id: str 
     `env_id` identifies the variables of a local command. They apply if the run has finished, or has lost its own.
 
     Raises:
-        ConflictError: If that cannot be determined.
+        ConflictError: If that cannot be determined, or the run cannot continue with its definition.
     """
+    await check_definition(gateway, run)
     root, checks = await gateway.read(lambda tx: (_get_root(tx, run), [*_iter_checks(tx, run)]))
     env_id = env_id if env_id and root.env_id and (root.waits_for_env or root.is_finished) else root.env_id
     queues = sorted({check.task_queue for check in checks if check.task_queue})
@@ -89,6 +93,29 @@ async def find_changed_inputs(gateway: GatewayContext, run: RunRow, env_id: str 
     return InputChanges(
         sorted({check.query.n for found in changes.values() for check in found}), "; ".join(named + more)
     )
+
+
+async def check_definition(gateway: GatewayContext, run: RunRow, *, check_files: bool = True) -> None:
+    """Raise `ConflictError` if the workflow's directory is gone, or a file that its definition embeds has changed.
+
+    Only a local server sees the files as the client did. A deployment is meant to keep its files.
+    """
+    if gateway.local_server is None:
+        return
+    root, text = await gateway.read(lambda tx: (root := _get_root(tx, run), tx.runs.get_definition(root.digest)))
+
+    def check() -> None:
+        definition = json.loads(text or "{}")
+        if (inode := definition.get("directory_inode")) is not None:
+            directory = Path(definition.get("directory") or "/")
+            if not directory.is_dir() or directory.stat().st_ino != inode:
+                problem = f"the directory {directory} of run {root.id} has been moved, replaced or deleted"
+                raise ConflictError(f"{problem}; {suggest_linked_run(root.id)}")
+        if check_files:
+            check_embedded_files(definition, root.id)
+
+    if root.origin_type is None:
+        await asyncio.to_thread(check)
 
 
 def _build_error(run: RunRow, check: _Check, problem: str) -> ConflictError:

@@ -165,6 +165,8 @@ class WorkflowFieldsSpec(SpecModel):
     """Lets workers verify that they see the same directory as the client. The client sets this field."""
     source_paths: SkipJsonSchema[tuple[str, ...]] = Field(default=(), max_length=MAX_SOURCE_PATHS)
     """The paths in the directory that the jobs are known to read. The client sets this field."""
+    embedded_files: SkipJsonSchema[dict[str, str]] = Field(default={}, max_length=10_000)
+    """The digests of the embedded lists of items and packages, by their paths. The client sets this field."""
     publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
     """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
     returns: Any = None

@@ -92,6 +92,7 @@ def rerun(
         workflow, params = edits.get(run) or (None, read_run_params(client, run, pairs))
         if workflow is None:
             _check_upload(client, run, params)
+            _check_embedded_files(client, run, is_skipped=bool(only) and not fresh_items)
         return client.rerun(
             run,
             from_ or only or (),
@@ -166,6 +167,17 @@ def _trace_for_runs(file: str, runs: Sequence[str], pairs: Sequence[str]) -> dic
             definition = client.upload_workflow(loaded, project=current.project, on_progress=print_stderr)
             edits[run] = definition, dict(loaded.params)
     return edits
+
+
+def _check_embedded_files(client: Client, run: str, *, is_skipped: bool) -> None:
+    """Raise `ConflictError` if a file that a run's definition embeds has changed, which a remote gateway cannot see."""
+    from warrener.workflows.embedded_files import check_embedded_files
+
+    if is_skipped or client.is_embedded or (current := client.get_status(run, max_tasks=0)).parent:
+        return
+    workflow = client.get_workflow(current.workflow, project=current.project, source_run=current.id)
+    if not (current.logical_time and workflow.deployment):  # A deployment is meant to keep its files.
+        check_embedded_files(workflow.definition or {}, current.id, missing_ok=True)  # It may be on another host.
 
 
 def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:

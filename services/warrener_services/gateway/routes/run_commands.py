@@ -29,7 +29,7 @@ from warrener.workflows.planning.generated_tasks import remove_generated_tasks
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener.workflows.spec.params import parse_params, resolve_params
-from warrener_services.gateway.changed_inputs import InputChanges, find_changed_inputs
+from warrener_services.gateway.changed_inputs import InputChanges, check_definition, find_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import (
@@ -76,7 +76,9 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
     if request.fresh_items:
         detail["fresh_items"] = True
     found, changes = await gateway.read(lambda tx: find_run(tx, run)), InputChanges([], "")
-    if not request.skip_downstream and not check_run_state(found, "rerun"):
+    if request.skip_downstream:
+        await check_definition(gateway, found, check_files=request.fresh_items)
+    elif not check_run_state(found, "rerun"):
         changes = await find_changed_inputs(gateway, found)
     response = await check_and_submit_command(gateway, run, "rerun", request, detail | changes.detail, request.tasks)
     return response.model_copy(update={"changes": changes.summary})
@@ -100,6 +102,8 @@ async def _start_linked_run(gateway: GatewayContext, prefix: str, request: Rerun
         )
     old, text = await gateway.read(lambda tx: _load_run_to_continue(tx, prefix))
     await check_cluster_account(gateway, old.owner)
+    if request.workflow is None:
+        await check_definition(gateway, old)
     definition = await asyncio.to_thread(_build_linked_definition, text, request.workflow)
     declared = definition.get("params")
     kept = {
