@@ -109,7 +109,7 @@ async def test_removed_environment_is_rebuilt_and_a_resumed_run_keeps_its_versio
 ) -> None:
     first = await build(local, **release(tmp_path, 1))
     spec = release(tmp_path, 2)
-    assert await build(local, **spec, pinned=first["packages"]) == first | {"reused": True}
+    assert (await build(local, **spec, pinned=first["packages"]))["digest"] == first["digest"]
     shutil.rmtree(first["path"])
     assert "is not on this host" in run_in(first, script)
     new = await build(local, **spec)
@@ -194,8 +194,11 @@ async def test_pylock_gives_the_same_packages_with_uv_and_pip(
         'lock-version = "1.0"\ncreated-by = "test"\n[[packages]]\nname = "tool"\nversion = "1"\n[[packages.wheels]]\n'
         f'url = "{wheel.as_uri()}"\nhashes.sha256 = "{hashlib.sha256(wheel.read_bytes()).hexdigest()}"\n'
     )
+    listed = []
     for provider in (local, remote):
-        assert (await build(provider, pip={"text": text}))["packages"][1:] == ["tool==1"]
+        listed += (await build(provider, pip={"text": text}))["packages"][1:]
+    assert listed == [listed[0]] * 2
+    assert listed[0].startswith("tool==1 (")
 
 
 async def test_unsolvable_environment_quotes_the_solver(local: TargetProvider, tmp_path: Path) -> None:

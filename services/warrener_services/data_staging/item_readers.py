@@ -36,7 +36,7 @@ async def list_glob_page(  # noqa: PLR0917 - the places to search
         else:
             access = LocalAccess.from_settings(transfers.context.settings)
             remote = await list_remote_glob_items(glob, site, report_wait)
-            items = remote or await run_in_thread(list_glob_items, glob, upstream, access, upload)
+            items = remote if remote else await run_in_thread(list_glob_items, glob, upstream, access, upload)
     except OSError as error:
         raise TaskFailedError(FailureCause.ERROR, f"cannot list {glob.pattern}: {error}") from error
     return get_glob_page(items, spec.cursor)

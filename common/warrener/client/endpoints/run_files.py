@@ -81,7 +81,8 @@ class RunFileApi(ClientApiBase):
             if absent.count > len(absent.paths) or any(Path(name).is_relative_to(path) for name in absent.paths):
                 return None
         local = Path(view.path or "", path)
-        return local if view.path and await self._connection.run_blocking(partial(os.access, local, os.R_OK)) else None
+        is_readable = await self._connection.run_blocking(partial(os.access, local, os.R_OK))
+        return local if view.path and is_readable else None
 
     async def download_file(self, run: str, path: str, destination: Path | str) -> None:
         """Copy a file, or a directory with everything in it, from the outputs of a run.

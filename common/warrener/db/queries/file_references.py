@@ -64,4 +64,5 @@ class FileReferenceQueries(BaseQueries):
     def get_oldest_dispatch_time(self, project: str) -> datetime | None:
         """Return when the oldest of a project's attempts in flight was dispatched."""
         query = select(func.min(tasks.c.dispatched_at)).where(IS_IN_FLIGHT, tasks.c.project == project)
-        return self._connection.scalar(query)
+        oldest: datetime | None = self._connection.scalar(query)
+        return oldest

@@ -23,13 +23,7 @@ from warrener.environments.base import (
 )
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.environments.store import get_or_build
-from warrener_services.env_setup.builders.pip import (
-    LocalPackage,
-    PipBuilder,
-    format_local_packages,
-    hash_local_packages,
-    list_python_packages,
-)
+from warrener_services.env_setup.builders.pip import PipBuilder, hash_local_packages, list_python_packages
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
@@ -65,7 +59,7 @@ class CondaBuilder(EnvironmentBuilder):
         local = await hash_local_packages(request.pip, host) if request.pip else []
         channels = None if request.text else [request.channels, locations]
         platform = json.dumps([host.platform, overrides, channels, *local])
-        return EnvironmentBuildPlan(platform, partial(self._install, request, config, local))
+        return EnvironmentBuildPlan(platform, partial(self._install, request, config))
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
         wheels = [package.removeprefix(_PIP_PREFIX) for package in packages if package.startswith(_PIP_PREFIX)]
@@ -79,11 +73,7 @@ class CondaBuilder(EnvironmentBuilder):
         )
 
     async def _install(
-        self,
-        request: EnvironmentRequest,
-        config: CondaConfig,
-        local: Sequence[LocalPackage],
-        build: EnvironmentBuildContext,
+        self, request: EnvironmentRequest, config: CondaConfig, build: EnvironmentBuildContext
     ) -> list[str]:
         host, python = build.host, sys.executable
         if host.is_remote:
@@ -101,10 +91,10 @@ class CondaBuilder(EnvironmentBuilder):
         result = await build.run(argv, {"CONDARC_JSON": settings}, advice=_ADVICE, tool="py-rattler")
         packages = re.findall(r"^ \+ (.+)$", result.stdout, re.MULTILINE)
         if request.pip is not None:
-            before = await list_python_packages(build)
+            before = await list_python_packages(request.pip, build)
             await self._pip.install_packages(request.pip, build)
-            packages += [_PIP_PREFIX + one for one in await list_python_packages(build) if one not in before]
-            packages += [_PIP_PREFIX + one for one in format_local_packages(local)]
+            after = await list_python_packages(request.pip, build)
+            packages += [_PIP_PREFIX + one for one in after if one not in before]
         return [*packages, *(f"{_VARIABLE_PREFIX}{name}={value}" for name, value in request.variables.items())]
 
 

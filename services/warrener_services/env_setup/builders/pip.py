@@ -91,13 +91,14 @@ print(json.dumps([os.path.realpath(sys.executable), platform.python_version(), s
                   sysconfig.get_platform()]))
 """
 _LIST_SCRIPT = """
-import hashlib, importlib.metadata, re
+import hashlib, importlib.metadata, os, re, sys
 for dist in importlib.metadata.distributions():
     line = re.sub(r"[-_.]+", "-", dist.metadata["Name"] or "").lower() + "==" + dist.version
-    if dist.read_text("direct_url.json") and (dist.read_text("INSTALLER") or "").strip() != "conda":
-        # The version does not identify a package that comes from a URL or a repository.
-        files = sorted((str(file), file.hash.value) for file in dist.files or ()
-                       if file.hash and not file.parts[0].endswith((".dist-info", "..")) and file.suffix != ".pyc")
+    if (sys.argv[1:] or dist.read_text("direct_url.json")) and (dist.read_text("INSTALLER") or "").strip() != "conda":
+        # The version does not identify a package that comes from a URL, a repository or a local directory.
+        files = sorted((str(file), hashlib.sha256(file.read_binary()).hexdigest()) for file in dist.files or ()
+                       if not file.parts[0].endswith((".dist-info", "..")) and file.suffix != ".pyc"
+                       and os.path.isfile(file.locate()))
         line += " (" + hashlib.sha256(repr(files).encode()).hexdigest()[:12] + ")"
     print(line)
 """
@@ -127,21 +128,13 @@ def list_files(root):
 found = []
 for path in map(os.path.expandvars, sys.argv[1:]):
     if os.path.isfile(path):
-        found.append([hash_file(path), False])
+        found.append(hash_file(path))
     elif os.path.isdir(path):
         files = sorted((os.path.relpath(file, path), hash_file(file)) for file in list_files(path))
-        is_source = any(name in ("pyproject.toml", "setup.py") for name, _ in files)
-        found.append([hashlib.sha256(json.dumps(files).encode()).hexdigest(), is_source])
+        found.append(hashlib.sha256(json.dumps(files).encode()).hexdigest())
 print(json.dumps(found))
 """
 _ADVICE = "Check the names and versions in `pip`, and that they exist for this host's Python and platform."
-
-
-class LocalPackage(NamedTuple):
-    """The content of a file or directory that a request names."""
-
-    digest: str
-    is_source_dir: bool
 
 
 class _Python(NamedTuple):
@@ -176,20 +169,14 @@ class PipBuilder(EnvironmentBuilder):
         local = await hash_local_packages(request, host)
         platform = json.dumps([python, host.platform, host.environ.get("LOADEDMODULES", ""), *local])
         details = {"site_packages": f"lib/python{python.version.rpartition('.')[0]}/site-packages"}
-        return EnvironmentBuildPlan(platform, partial(self._install, request, python, local), "bin/python", details)
+        return EnvironmentBuildPlan(platform, partial(self._install, request, python), "bin/python", details)
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
         if "--hash" in request.text or is_pylock(request.text):
             return request
         return replace(request, constraints="".join(f"{one.split()[0]}\n" for one in packages if "==" in one))
 
-    async def _install(
-        self,
-        request: EnvironmentRequest,
-        python: _Python,
-        local: Sequence[LocalPackage],
-        build: EnvironmentBuildContext,
-    ) -> list[str]:
+    async def _install(self, request: EnvironmentRequest, python: _Python, build: EnvironmentBuildContext) -> list[str]:
         host, directory = build.host, str(build.directory)
         tool = "uv" if await self._find_uv(host) else "pip"
         host.log("stdout", f"building {build.directory.name} for Python {python.version} with {tool}\n")
@@ -197,7 +184,7 @@ class PipBuilder(EnvironmentBuilder):
         await build.write_file(ACTIVATION_SCRIPT, f"export VIRTUAL_ENV={shlex.quote(directory)}\n")
         await self.install_packages(request, build)
         interpreter = f"{python.implementation} {python.version} ({python.platform})"
-        return [interpreter, *await list_python_packages(build), *format_local_packages(local)]
+        return [interpreter, *await list_python_packages(request, build)]
 
     async def install_packages(self, request: EnvironmentRequest, build: EnvironmentBuildContext) -> None:
         """Install the requested packages into an environment that has `bin/python` and an activation script.
@@ -244,25 +231,21 @@ def _list_local_paths(request: EnvironmentRequest) -> list[str]:
     return sorted({one["path"] or one["locked"] or unquote(one["url"].rstrip(";")) for one in found})
 
 
-async def hash_local_packages(request: EnvironmentRequest, host: EnvironmentHost) -> list[LocalPackage]:
+async def hash_local_packages(request: EnvironmentRequest, host: EnvironmentHost) -> list[str]:
     """Hash the files and directories on the host that a request names. The installer reports those that are missing."""
     if not (paths := _list_local_paths(request)):
         return []
     result = await host.run([host.python, "-I", "-S", "-c", _HASH_SCRIPT, *paths], tool="reading the local packages")
-    return [LocalPackage(*one) for one in json.loads(result.stdout.splitlines()[-1])]
+    return list(json.loads(result.stdout.splitlines()[-1]))
 
 
-def format_local_packages(local: Sequence[LocalPackage]) -> list[str]:
-    """Return the entries that put local packages into cache keys.
+async def list_python_packages(request: EnvironmentRequest, build: EnvironmentBuildContext) -> list[str]:
+    """Return the Python packages in an environment, as `name==version`.
 
-    A source directory may also hold data and results, so only the files that were installed from it count.
+    A digest of the installed files follows if the package may have come from a URL or a local path.
     """
-    return [f"local package ({one.digest[:12]})" for one in local if not one.is_source_dir]
-
-
-async def list_python_packages(build: EnvironmentBuildContext) -> list[str]:
-    """Return the Python packages in an environment, as `name==version`."""
-    listing = await build.host.run([str(build.directory / "bin/python"), "-I", "-c", _LIST_SCRIPT])
+    options = ["--hash-all"] if _list_local_paths(request) else []
+    listing = await build.host.run([str(build.directory / "bin/python"), "-I", "-c", _LIST_SCRIPT, *options])
     return sorted({*listing.stdout.splitlines()})
 
 
