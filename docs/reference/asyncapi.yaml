@@ -1530,9 +1530,13 @@ components:
           title: Runs
           type: object
         decided_s:
+          maximum: 1000000000000.0
+          minimum: -1000000000000.0
           title: Decided S
           type: number
         spared_s:
+          maximum: 1000000000000.0
+          minimum: -1000000000000.0
           title: Spared S
           type: number
         installation:
@@ -2530,6 +2534,8 @@ components:
       description: The answer to an `InputQuery`, or the reason why there is none.
       properties:
         n:
+          maximum: 2147483647
+          minimum: -2147483647
           title: N
           type: integer
         digest:
@@ -2557,6 +2563,8 @@ components:
         missing:
           default: []
           items:
+            maximum: 2147483647
+            minimum: -2147483647
             type: integer
           maxItems: 5000
           title: Missing
@@ -2583,6 +2591,8 @@ components:
       description: A request for the digests of what a job would read.
       properties:
         n:
+          maximum: 2147483647
+          minimum: -2147483647
           title: N
           type: integer
         job:
@@ -2602,7 +2612,9 @@ components:
           type: boolean
         time_s:
           anyOf:
-          - type: number
+          - maximum: 1000000000000.0
+            minimum: -1000000000000.0
+            type: number
           - type: 'null'
           default: null
           title: Time S
@@ -2620,7 +2632,9 @@ components:
       maxItems: 3
       minItems: 2
       prefixItems:
-      - title: Task
+      - maximum: 2147483647
+        minimum: -2147483647
+        title: Task
         type: integer
       - pattern: ^[0-9a-f]{64}$
         title: Manifest
@@ -2652,7 +2666,9 @@ components:
       maxItems: 4
       minItems: 4
       prefixItems:
-      - title: Task
+      - maximum: 2147483647
+        minimum: -2147483647
+        title: Task
         type: integer
       - maxLength: 4096
         title: Path
@@ -3424,6 +3440,7 @@ components:
           default: []
           items:
             $ref: '#/components/schemas/InputQuery'
+          maxItems: 200
           title: Queries
           type: array
         glob:
@@ -3554,12 +3571,14 @@ components:
           default: []
           items:
             $ref: '#/components/schemas/InputDigests'
+          maxItems: 200
           title: Answers
           type: array
         files:
           default: []
           items:
             $ref: '#/components/schemas/ListedFile'
+          maxItems: 4369
           title: Files
           type: array
         runs:
@@ -3596,6 +3615,8 @@ components:
         tasks:
           default: []
           items:
+            maximum: 2147483647
+            minimum: -2147483647
             type: integer
           maxItems: 20000
           title: Tasks
