@@ -25,7 +25,7 @@ from pydantic import create_model
 import warrener.api
 from tests.support.browser_sessions import read_csrf_token
 from tests.support.databases import POSTGRESQL, SHARDS, open_database
-from tests.support.gateway import TOKEN, WORKFLOW, make_settings, run_gateway
+from tests.support.gateway import TOKEN, WORKFLOW, make_settings, run_gateway, set_run_state
 from tests.support.servers.proxy import FaultyProxy
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
@@ -359,7 +359,7 @@ async def test_owner_of_a_submission_is_verified(connect: Connect, monkeypatch: 
         await (await connect("eve", "default")).list_schedules()
 
 
-async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Connect) -> None:
+async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Connect, tmp_path: Path) -> None:
     ada, bob, root = await connect("ada"), await connect("bob"), await connect("root", is_admin=True)
     original = await ada.submit(WORKFLOW)
     repeated = await bob.start_run("plots", source_run=original.id)
@@ -376,6 +376,11 @@ async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Co
         partial(bob.drive, tasks=edited["tasks"]),
         partial(bob.skip, task="plot", succeeded=True, output="x"),
     ):
+        with pytest.raises(ForbiddenError, match="personal account"):
+            await attempt(original.id)
+    async with open_store(make_settings(tmp_path).store_url) as store:
+        await set_run_state(store, original.id, "failed")
+    for attempt in (partial(bob.rerun, workflow=edited), partial(bob.rerun, params={"day": "x"})):
         with pytest.raises(ForbiddenError, match="personal account"):
             await attempt(original.id)
 
