@@ -136,6 +136,7 @@ def test_an_item_is_deleted_after_its_own_readers_and_nothing_runs_again(harness
     assert harness.list_files() == ["mapped/B", "sorted/A", "sorted/B", "stats/A"]
     harness.complete()
     assert harness.list_files() == RESULTS
+    assert not harness.list_views(harness.last_run)["align[A]"].message
     assert {task.action for task in harness.dry_run(chain()).values()} == {"cached"}
     assert harness.begin(chain()).complete() == []
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)

@@ -153,7 +153,7 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
         _apply_answers(tick, helper, waiters)
     elif helper.name.endswith(MERGE_SUFFIX):
         _apply_merge(tick, helper, waiters)
-    elif helper.kind == TaskKind.JOB and helper.state is TaskState.SUCCEEDED:
+    elif helper.kind == TaskKind.JOB and helper.name.endswith(RECREATE_SUFFIX) and helper.state is TaskState.SUCCEEDED:
         _apply_recreation(tick, helper)
     return [row for row in waiters if row.state is TaskState.WAITING]
 
