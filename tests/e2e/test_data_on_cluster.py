@@ -122,3 +122,7 @@ async def test_maps_temporary_outputs_and_files_of_the_cluster(laptop: Laptop, t
     assert laptop.result.split() == [str(MB), str(2 * MB)]
     assert laptop.proxy.forwarded_bytes < MB
     assert [path.name for path in laptop.root.glob("store/*/??/*-*")] == []  # No temporary output is left.
+    assert "changed" not in await laptop.call("rerun", "last", "--from", "all", "--watch")
+    (data / "c.in").write_bytes(b"")
+    await laptop.call("rerun", "last", "--from", "all", "--watch")
+    assert laptop.result.split() == [str(MB), str(2 * MB), str(MB)]

@@ -1,14 +1,14 @@
 """Identifies what a stage task, or the reader of a glob, gets from local files and from buckets.
 
 The task records this digest, as a job records that of its inputs. Reruns and linked runs ask for the current one.
-Files on other hosts are not examined, because that could need a login or a download.
+Files on other hosts are not examined, because that could need a login or a download. A glob on a target is listed.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -34,19 +34,25 @@ def list_sources(body: Mapping[str, Json]) -> list[str]:
 
 
 async def hash_sources(
-    body: Mapping[str, Json], reader: SourceReader, get_object_store: Callable[[str], ObjectStoreTransfer]
+    body: Mapping[str, Json],
+    reader: SourceReader,
+    get_object_store: Callable[[str], ObjectStoreTransfer],
+    list_remote: Callable[[GlobListingSpec], Awaitable[dict[str, Json] | None]],
 ) -> str:
-    """Return the digest for the spec of a stage task, or an empty string if the task has no such sources."""
+    """Return the digest for the spec of a stage task, or an empty string if the task has no such sources.
+
+    `list_remote` is `list_remote_glob_items` for the caller's site.
+    """
     versions: list[Json] = []
     for source in list_sources(body):
         versions.append(None)
         with suppress(TaskFailedError, OSError):  # The task itself reports this, unless upstream outputs match.
             if body.get("glob"):
                 glob = GlobListingSpec.model_validate(body["glob"])
-                versions += await (
-                    list_url_glob_items(glob, get_object_store(source))
+                versions += (
+                    await list_url_glob_items(glob, get_object_store(source))
                     if is_url(source)
-                    else run_in_thread(list_glob_items, glob, None, reader.access)
+                    else await list_remote(glob) or await run_in_thread(list_glob_items, glob, None, reader.access)
                 )
             elif source.startswith("file:"):
                 versions += await run_in_thread(partial(_list_local_files, source, body, reader))

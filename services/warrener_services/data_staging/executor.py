@@ -50,6 +50,7 @@ from warrener.transfers.directory_listing import NoMatchError, get_base_dir, joi
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.glob_items import list_remote_glob_items
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ReadItemFileSpec
 from warrener.workflows.published_outputs import PublishResult, describe_publication
@@ -186,16 +187,16 @@ class StageExecutor:
             run_site=dispatch.run_site,
             upload_link=dispatch.code_address,
         )
-        run = TaskDirectoryTransfer(assignment, files)
+        run, hash_spec = TaskDirectoryTransfer(assignment, files), partial(self._hash_sources, assignment, files)
         try:
             if FILES_FIELD in dispatch.body:
                 if not (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:
                     return await files.handle(request)
-                return [{"n": one.n, "digest": await self._hash_sources(one.job, files)} for one in request.queries]
+                return [{"n": one.n, "digest": await hash_spec(one.job)} for one in request.queries]
             if "items" in dispatch.body:
                 assignment.parse_spec(StageTaskSpec)  # This rejects invalid items before their sources are read.
             # The digest comes first, so that a later change is noticed. For a glob, that is before its first page.
-            digest = "" if dispatch.body.get("item_count") else await self._hash_sources(dispatch.body, files)
+            digest = "" if dispatch.body.get("item_count") else await hash_spec(dispatch.body)
             output = await self._execute(assignment, run)
             if digest:
                 assignment.files = (assignment.files or TaskFiles())._replace(input_digest=digest)
@@ -205,11 +206,14 @@ class StageExecutor:
             await run_in_thread(run.remove_outgoing)
         return output
 
-    async def _hash_sources(self, body: Mapping[str, Json], files: RunFiles) -> str:
+    async def _hash_sources(self, assignment: AssignedAttempt, files: RunFiles, body: Mapping[str, Json]) -> str:
         if not list_sources(body):
             return ""
         reader = SourceReader(await run_in_thread(LocalAccess.from_settings, self._settings), files.local.digests)
-        return await hash_sources(body, reader, self._transfers.get_object_store)
+        list_remote = partial(
+            list_remote_glob_items, site=assignment.site, report_wait=partial(_report_wait, assignment)
+        )
+        return await hash_sources(body, reader, self._transfers.get_object_store, list_remote)
 
     async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
         dispatch, report_wait = assignment.dispatch, partial(_report_wait, assignment)

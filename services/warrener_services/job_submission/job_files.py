@@ -231,7 +231,8 @@ class JobFiles:
     async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float) -> str:
         """Say how the inputs of a task have changed, given the same upstream outputs, or return nothing."""
         if (recorded := query.recorded) is not None and (sources := list_sources(query.job)):
-            digest = await hash_sources(query.job, batch.reader, self._url_inputs.get_transfer)
+            list_remote = partial(list_remote_glob_items, site=self.stores.site, wait_for_host=False)
+            digest = await hash_sources(query.job, batch.reader, self._url_inputs.get_transfer, list_remote)
             subject = f"the list of the files that match {sources[0]}" if "glob" in query.job else " or ".join(sources)
             return "" if digest == recorded.input_digest else f"{subject} changed"
         spec = JobSpec.model_validate(query.job)
