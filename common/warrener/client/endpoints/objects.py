@@ -10,7 +10,7 @@ from warrener.api.admin import ApplyResponse, ObjectChange
 from warrener.api.datasets_and_events import AffectedCountResponse, EventDeliveryView
 from warrener.api.kinds import Verb, load_model, parse_reference
 from warrener.client.endpoints.base import ClientApiBase
-from warrener.client.requests import HttpRequest, build_path
+from warrener.client.requests import LARGE_TIMEOUT_S, TIMEOUT_S, HttpRequest, build_path
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 
@@ -127,5 +127,7 @@ class ObjectApi(ClientApiBase):
             {**query, "project": project},
             body,
             idempotent=reference.operation.is_idempotent,
+            # Before a run is resumed, workers may have to read all of its inputs.
+            timeout_s=LARGE_TIMEOUT_S if (verb, reference.kind.name) == ("resume", "run") else TIMEOUT_S,
         )
         return await self._send(load_model(reference.operation.response), request)

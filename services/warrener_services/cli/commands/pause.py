@@ -108,14 +108,12 @@ def resume(
 
     reference = parse_reference("resume", text)
     with open_client() as client, _suggest_kind(text):
-        is_paused_run = reference.kind.name == "run" and client.get_status(reference.name, max_tasks=0).paused_at
-        if is_paused_run and (changes := client.check_inputs(reference.name)):
-            client.rerun(reference.name, cancel=True, reason=reason)
-            print_stderr(f"Finished work is repeated, because {changes}.")
         done = client.resume(text, reason=reason, project=project)
     message = f"{_format_object(reference, done)} is resumed."
     match reference.kind.name:
         case "run":
+            if done.changes:
+                print_stderr(f"Finished work is repeated, because {done.changes}.")
             message += f" To follow it: warrener status {done.id} --watch"
         case "schedule":
             message += f" {describe_next_occurrence(done)}"

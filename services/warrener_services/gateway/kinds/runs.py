@@ -22,14 +22,15 @@ from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.workflows.spec.schedule import get_schedule_label
 from warrener_services.gateway import backfills, deployments
+from warrener_services.gateway.changed_inputs import InputChanges, find_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     handles,
 )
-from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.run_commands import check_and_submit_command
+from warrener_services.gateway.queries.runs import build_views, find_run
+from warrener_services.gateway.run_commands import check_and_submit_command, check_run_state
 
 
 @handles("pause", "run")
@@ -40,8 +41,18 @@ async def pause_run(request: KindRequest, fields: PauseRequest) -> RunCommandRes
 
 @handles("resume", "run")
 async def resume_run(request: KindRequest, fields: PauseRequest) -> RunCommandResponse:
-    """Resume a paused run. The tasks that the pause was holding back become ready."""
-    return await check_and_submit_command(request.gateway, request.name, "resume", _build_run_command(fields))
+    """Resume a paused run. The tasks that the pause was holding back become ready.
+
+    Tasks whose inputs have changed are rerun first.
+    """
+    gateway, command, changes = request.gateway, _build_run_command(fields), InputChanges([], "")
+    run = await gateway.read(lambda tx: find_run(tx, request.name))
+    if not check_run_state(run, "resume") and (changes := await find_changed_inputs(gateway, run)).tasks:
+        await check_and_submit_command(
+            gateway, run.id, "rerun", command, {"tasks": [], "cancel": True, **changes.detail}
+        )
+    response = await check_and_submit_command(gateway, run.id, "resume", command)
+    return response.model_copy(update={"changes": changes.summary})
 
 
 def _build_run_command(fields: PauseRequest) -> RunCommandRequest:
