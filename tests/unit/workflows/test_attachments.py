@@ -87,3 +87,9 @@ def test_workflow_given_as_text_cannot_read_files(tmp_path: Path) -> None:
     for text in (MAP % f"lines: {file}", OUTER.replace("parts/inner.yaml", str(file))):
         with pytest.raises(InvalidWorkflowError, match=r"only the submitting client|expected a mapping"):
             load_workflow(text)
+
+
+@pytest.mark.parametrize("name", ["samples.tsv", "config/my-samples.txt"])
+def test_file_name_as_items_suggests_lines(name: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=f"write for_each: {{lines: {name}}}"):
+        load_workflow(MAP % f"over: {name}")

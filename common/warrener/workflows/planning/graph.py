@@ -7,6 +7,7 @@ dependency cycles, dependencies on cases that a switch does not have, and joins 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial, reduce
@@ -242,6 +243,9 @@ def list_spec_templates(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath
     return found
 
 
+_ITEM_FILE_PATTERN = re.compile(r"(?!(?:params|tasks|run)\.)[\w./-]{1,200}\.(?:txt|tsv|csv|jsonl|list)")
+
+
 class TaskTemplateReferences(NamedTuple):
     """The names that a task's templates refer to, and the names that its `for_each` item sources refer to."""
 
@@ -271,6 +275,11 @@ def collect_references(
         ((*for_each_path, "over"), for_each.over),
         *(((*for_each_path, "matrix", name), values) for name, values in for_each.matrix.items()),
     ]
+    if isinstance(file := for_each.over, str) and _ITEM_FILE_PATTERN.fullmatch(file):
+        field = "json_lines" if file.endswith(".jsonl") else "lines"
+        message = f"to use each line of a file as an item, write for_each: {{{field}: {file}}}"
+        problems.append(ValidationProblem(for_each_path, message))
+        return TaskTemplateReferences(found)
     items: list[_TemplateSource] = [
         (path, text, compile_template if text == for_each.glob else compile_expression)
         for path, text in sources
