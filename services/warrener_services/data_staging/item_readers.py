@@ -35,8 +35,10 @@ async def list_glob_page(  # noqa: PLR0917 - the places to search
             items = await retry_while_unavailable(request, report_wait)
         else:
             access = LocalAccess.from_settings(transfers.context.settings)
-            remote = await list_remote_glob_items(glob, site, report_wait)
-            items = remote if remote else await run_in_thread(list_glob_items, glob, upstream, access, upload)
+            if remote := await list_remote_glob_items(glob, site, report_wait):
+                items = remote
+            else:
+                items = await run_in_thread(list_glob_items, glob, upstream, access, upload)
     except OSError as error:
         raise TaskFailedError(FailureCause.ERROR, f"cannot list {glob.pattern}: {error}") from error
     return get_glob_page(items, spec.cursor)
