@@ -197,6 +197,18 @@ async def test_absolute_inputs_are_checked_on_the_job_host(cluster: Cluster, tmp
             await cluster.run(f"echo >> {sample}", inputs=[name])
 
 
+async def test_program_on_the_hosts_search_path_is_an_input(cluster: Cluster, calls: Counter[str]) -> None:
+    digests = []
+    for version in ("1", "2", "1"):
+        (tool := cluster.data / "own-tool").write_text(f"#!/bin/sh\necho {version}")
+        tool.chmod(0o755)
+        task = cluster.make_task("own-tool", setup={"init": [f"echo Welcome >&2; PATH={cluster.data}:$PATH"]})
+        assert await cluster.execute(task) == version
+        digests.append(task.files and task.files.input_digest)
+    assert digests[0] == digests[2] != digests[1]
+    assert calls["hash_programs"] == 3
+
+
 async def test_job_cannot_work_in_the_project_directory(cluster: Cluster) -> None:
     with pytest.raises(TaskFailedError, match=r"`workdir: project`, but its target 127\.0\.0\.1 has its own"):
         await cluster.run("true", directory=str(cluster.data), workdir="project")

@@ -167,6 +167,10 @@ class JobHost(Protocol):
         """Return the files at absolute paths. Raise `TaskFailedError` if a declared one is missing or not allowed."""
         ...
 
+    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
+        """Return the digests of the programs that a job would find; see `warrener.targets.programs`."""
+        ...
+
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         """Prepare an attempt's directory. Only a local host may use the `source` of an entry."""
         ...

@@ -89,6 +89,10 @@ class PodHost:
             )
         return []
 
+    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
+        del names, path, setup  # The image stands for its programs.
+        return {}
+
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         store, workspace = self.get_store(project), self._get_workspace(ref)
         if missing := await store.find_missing({e.key for e in (*plan.inputs, *plan.support) if e.kind == "file"}):

@@ -13,7 +13,6 @@ import hashlib
 import json
 import os
 import re
-import shutil
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
@@ -46,7 +45,6 @@ from warrener.files.manifest import (
 )
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
-from warrener.fs.safe_io import open_regular_file
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import (
@@ -60,6 +58,7 @@ from warrener.messages.files import (
 from warrener.messages.run_files import MAX_DRY_RUN_TASKS, RunFileRequest, RunFileResponse
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
+from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
@@ -100,17 +99,17 @@ class _Batch:
 
     def __init__(self, dispatch: Dispatch, files: RunFiles, reader: SourceReader, env: Mapping[str, str]) -> None:
         self.dispatch, self.files, self.reader, self.env = dispatch, files, reader, env
-        self._programs: dict[tuple[str, str], str] = {}
+        self._programs: dict[tuple[str, ...], dict[str, str]] = {}
 
-    def hash_program(self, name: str, path: str) -> str:
-        """Return the digest of the program that a shell would find on a search path, or nothing if there is none."""
-        if (name, path) not in self._programs:
-            self._programs[name, path] = ""
-            with suppress(OSError, ValueError):
-                if (found := shutil.which(name, path=path)) and found.startswith("/"):
-                    with open_regular_file(Path(found).resolve()) as file:
-                        self._programs[name, path] = self.files.local.digests.get_digest(file.fileno())
-        return self._programs[name, path]
+    async def hash_programs(self, host: JobHost, spec: JobSpec, inputs: JobInputs) -> dict[str, str]:
+        """Return the digests of the programs that a job's commands name, and that its host has."""
+        path = spec.env.get("PATH") or self.env.get("PATH", "")
+        setup = wrap_with_setup((), spec.setup.init, spec.setup.modules) if spec.setup else ()
+        known = self._programs.setdefault((path, *setup), {})
+        names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
+        if new := sorted(names - known.keys()):
+            known |= dict.fromkeys(new, "") | await host.hash_programs(new, path, setup)
+        return {f"the program {name}": known[name] for name in names if known[name]}
 
 
 class JobFiles:
@@ -273,16 +272,17 @@ class JobFiles:
             manifests = await batch.files.load_manifests({layer.manifest for layer in query.layers if layer.is_direct})
             direct |= {entry.task for found in manifests.values() for entry in found.entries.values() if entry.tag}
 
-        def resolve() -> tuple[JobInputs, Path | None, dict[str, str], str | None]:
+        def resolve() -> tuple[JobInputs, Path | None, str | None]:
             project_dir = self.get_project_dir(spec)
             resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
             inputs = resolver.resolve(
                 is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=query.is_fast
             )
             outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
-            return inputs, project_dir, self._list_other_parts(batch, spec, inputs), outputs
+            return inputs, project_dir, outputs
 
-        inputs, project_dir, parts, outputs = await run_in_thread(resolve)
+        inputs, project_dir, outputs = await run_in_thread(resolve)
+        parts = await self._list_other_parts(batch, spec, inputs)
         if not self.host.is_local and (local := [entry.path for entry in inputs.entries if entry.path[0] == "/"]):
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -316,7 +316,7 @@ class JobFiles:
                     )
         return ""
 
-    def _list_other_parts(self, batch: _Batch, spec: JobSpec, inputs: JobInputs) -> dict[str, str]:
+    async def _list_other_parts(self, batch: _Batch, spec: JobSpec, inputs: JobInputs) -> dict[str, str]:
         """Return the inherited variables that a job's commands expand, and the software that no task has built."""
         texts = (word for command in (spec, spec.before, spec.after) if command for word in command.argv)
         used = {name for text in texts for name in _VARIABLE_PATTERN.findall(text)} & batch.env.keys()
@@ -325,9 +325,7 @@ class JobFiles:
         if spec.environment is None and self._default_image:
             parts["the target's image"] = self._default_image
         elif not spec.is_in_container and spec.function is None:
-            path = spec.env.get("PATH") or batch.env.get("PATH") or os.environ.get("PATH", "")
-            names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
-            parts |= {f"the program {name}": digest for name in names if (digest := batch.hash_program(name, path))}
+            parts |= await batch.hash_programs(self.host, spec, inputs)
         return parts
 
     async def stage(

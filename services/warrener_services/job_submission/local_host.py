@@ -16,6 +16,7 @@ from warrener.files.run_files import LocalStore
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, Workspace, WorkspacePlan, open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
+from warrener.targets.programs import hash_programs
 from warrener.workflows.job_inputs import SourceReader
 
 
@@ -40,6 +41,9 @@ class LocalJobHost:
         del project  # `LocalAccess` knows the project of the current attempt.
         reader = SourceReader(self._access, DigestCache(self.site.digests_dir))
         return await run_in_thread(reader.list_absolute, inputs, "this worker's host")
+
+    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
+        return await run_in_thread(hash_programs, names, path, setup, DigestCache(self.site.digests_dir))
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         return await run_in_thread(Workspace(self.site, ref, project).fill, plan)

@@ -50,7 +50,7 @@ _Status = tuple[_Count, _Count, Annotated[int, Field(gt=-(2**63), lt=2**63)]]
 _BOOL, _OFFSET, _BYTES = TypeAdapter(bool), TypeAdapter[int | None](_Count | None), TypeAdapter[bytes](StrictBytes)
 _NAMES, _CONTENTS, _ANYTHING = TypeAdapter(list[str]), TypeAdapter(list[StoredContent]), TypeAdapter[Any](Any)
 _BATCH = TypeAdapter[list[bytes | tuple[int, int, int] | None]](list[StrictBytes | _Status | None])
-_SURVEY, _CLEANUP = TypeAdapter(SiteSurvey), TypeAdapter(SiteCleanupResult)
+_SURVEY, _CLEANUP, _DIGESTS = TypeAdapter(SiteSurvey), TypeAdapter(SiteCleanupResult), TypeAdapter(dict[str, str])
 
 _MAX_BATCH_KEYS = 2_000
 _MAX_CONCURRENT_CHUNKS = 2
@@ -272,6 +272,10 @@ class SshJobHost:
         if not all(entry.path.startswith("/") for entry in entries):
             raise ProtocolError("the remote host sent a malformed response")
         return entries
+
+    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
+        found = await self._connection.call(_DIGESTS, "hash_programs", names=names, path=path, setup=setup)
+        return {name: found[name] for name in names if name in found}
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         inputs, support = ([entry[:-1] for entry in entries] for entries in (plan.inputs, plan.support))

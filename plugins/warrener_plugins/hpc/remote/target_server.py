@@ -34,6 +34,7 @@ from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
+from warrener.targets.programs import hash_programs
 from warrener.workflows.job_inputs import SourceReader, match_source_paths
 from warrener_plugins.hpc.batch import compute_node_script
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
@@ -168,6 +169,9 @@ class _TargetRpcHandler(StoreRpcHandler):
     async def inspect(self, inputs: list[Any], roots: list[str] | None, host: str) -> Any:
         reader = SourceReader(self._get_access(roots), DigestCache(self._site.digests_dir))
         return [entry[:-1] for entry in await self._run(reader.list_absolute, AbsoluteInputs(*inputs), host)]
+
+    async def hash_programs(self, names: list[str], path: str, setup: list[str]) -> Any:
+        return await self._run(hash_programs, names, path, setup, DigestCache(self._site.digests_dir))
 
     async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
         def match() -> list[str]:
