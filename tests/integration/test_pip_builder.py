@@ -138,9 +138,10 @@ async def test_edited_source_directory_is_built_again(uv: Venvs, tmp_path: Path)
     await uv.build(spec, log=BuildOutput())
     (source / "build/lib/left-over").touch()
     assert (await uv.build(spec, log=BuildOutput())).reused
-    (source / "backend.py").write_text((source / "backend.py").read_text().replace("x = 1", "x = 2"))
+    # Python would keep the backend's bytecode after an edit of the same size within a second.
+    (source / "backend.py").write_text((source / "backend.py").read_text().replace("x = 1", "x = 20"))
     built = await uv.build(spec, log=BuildOutput())
-    assert run(built.python, "-c", "import slow; print(slow.x)") == "2"
+    assert run(built.python, "-c", "import slow; print(slow.x)") == "20"
 
 
 async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: Venvs) -> None:

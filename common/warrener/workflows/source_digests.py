@@ -49,11 +49,12 @@ async def hash_sources(
         with suppress(TaskFailedError, OSError):  # The task itself reports this, unless upstream outputs match.
             if body.get("glob"):
                 glob = GlobListingSpec.model_validate(body["glob"])
-                versions += (
-                    await list_url_glob_items(glob, get_object_store(source))
-                    if is_url(source)
-                    else await list_remote(glob) or await run_in_thread(list_glob_items, glob, None, reader.access)
-                )
+                if is_url(source):
+                    versions += await list_url_glob_items(glob, get_object_store(source))
+                elif remote := await list_remote(glob):
+                    versions += remote
+                else:
+                    versions += await run_in_thread(list_glob_items, glob, None, reader.access)
             elif source.startswith("file:"):
                 versions += await run_in_thread(partial(_list_local_files, source, body, reader))
             else:

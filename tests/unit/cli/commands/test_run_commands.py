@@ -20,7 +20,8 @@ def stub_client_responses(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[
     requests: list[HttpRequest] = []
     run = {"id": RUN, "workflow": "w", "owner": "me", "key": "k", "state": "running"}
     response = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
-    monkeypatch.setattr("warrener_services.cli.commands.rerun._check_upload", lambda *_: None)
+    for check in ("_check_upload", "_check_embedded_files"):
+        monkeypatch.setattr(f"warrener_services.cli.commands.rerun.{check}", lambda *_, **__: None)
     monkeypatch.setattr(
         BlockingGatewayConnection, "send", AsyncMock(side_effect=lambda sent: requests.append(sent) or response)
     )

@@ -140,7 +140,8 @@ def test_sample_workflow_covers_every_text_field() -> None:
         "input_mode",
         "workdir",
     }
-    set_by_warrener = {name for name, field in JobSpec.model_fields.items() if SkipJsonSchema() in field.metadata}
+    known = [*JobSpec.model_fields.items(), *WorkflowFieldsSpec.model_fields.items()]
+    set_by_warrener = {name for name, field in known if SkipJsonSchema() in field.metadata}
     assert fields - used - without_text - set_by_warrener == {"description", "external", "shell", *SOFTWARE_FIELDS}
 
 
