@@ -119,18 +119,22 @@ def hash_file(path):
             digest.update(block)
     return digest.hexdigest()
 def list_files(root):
+    if not {"pyproject.toml", "setup.py"} & set(os.listdir(root)):  # Installers search only its top level.
+        yield from (os.path.join(root, name) for name in os.listdir(root) if name.endswith((".whl", ".tar.gz", ".zip")))
+        return
     for parent, directories, names in os.walk(root, followlinks=True):
         # Building a package writes to these directories.
         ignored = ("__pycache__", "build", "dist") if parent == root else ("__pycache__",)
         directories[:] = [name for name in directories
                           if name not in ignored and name[0] != "." and not name.endswith(".egg-info")]
-        yield from filter(os.path.isfile, (os.path.join(parent, name) for name in names))
+        yield from (os.path.join(parent, name) for name in names)
 found = []
 for path in map(os.path.expandvars, sys.argv[1:]):
     if os.path.isfile(path):
         found.append(hash_file(path))
     elif os.path.isdir(path):
-        files = sorted((os.path.relpath(file, path), hash_file(file)) for file in list_files(path))
+        readable = (file for file in list_files(path) if os.path.isfile(file) and os.access(file, os.R_OK))
+        files = sorted((os.path.relpath(file, path), hash_file(file)) for file in readable)
         found.append(hashlib.sha256(json.dumps(files).encode()).hexdigest())
 print(json.dumps(found))
 """
