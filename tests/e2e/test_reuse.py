@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -192,6 +193,27 @@ def test_files_that_a_job_has_written_in_place_are_not_changed_inputs(project: P
     assert project.client.check_inputs(run) == ""
     project.write("data.txt", "b\n")
     assert project.client.check_inputs(run) == "data.txt changed (read by edit)"
+
+
+def test_inputs_are_checked_with_the_variables_of_a_command_that_has_ended(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project.write("data.txt", "a")
+    tasks = {"read": {"shell": "cat data.txt; echo $COLOR"}, "hold": {"needs": ["read"], "shell": "sleep 300"}}
+    monkeypatch.setenv("COLOR", "red")
+    with Client() as other:
+        run = other.submit(project.define(tasks)).id
+    monkeypatch.setenv("COLOR", "blue")
+    try:
+        while not any(
+            (task.name, task.state) == ("read", "succeeded") for task in project.client.get_status(run).tasks
+        ):
+            time.sleep(0.05)
+        assert project.client.check_inputs(run) == ""
+        project.write("data.txt", "b")
+        assert project.client.check_inputs(run) == "data.txt changed (read by read)"
+    finally:
+        project.client.cancel(run)
 
 
 def test_rerun_is_rejected_after_an_edit_of_an_item_file_or_a_move_of_the_project(project: Project) -> None:

@@ -105,6 +105,10 @@ class CommandEnvStore:
             self._env_ids = {}
             self._announce_change()
 
+    def find(self, env_id: str) -> Mapping[str, str] | None:
+        """Return the variables with an ID, if they are known. They outlast their command while its runs need them."""
+        return self._envs.get(env_id)
+
     async def get(self, run: RunId, report_wait: Callable[[str], None]) -> Mapping[str, str] | None:
         """Wait for the variables of a run's command, and return them, or `None` if no command has started the run."""
         has_waited = False
