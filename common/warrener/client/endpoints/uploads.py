@@ -135,6 +135,7 @@ class UploadApi(ClientApiBase):
             on_progress: Receives messages for the user, if source files are uploaded.
         """
         definition, upload = workflow.definition.definition, workflow.package
+        self._connection.expect_workflow()
         if not await self._is_directory_shared(definition, project):
             from warrener.client.uploads import replace_directory
 
