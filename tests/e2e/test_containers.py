@@ -255,7 +255,7 @@ def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian,
         sshd.stop()
     assert calls[0] == calls[1] == calls[2] != []
     user.run_workflow(workflow=workflow["workflow"], tasks={"t": {"shell": "true"}})  # The latest run keeps its images.
-    user.warrener("clean", "--yes")
+    assert "cannot be reached" in user.warrener("clean", "--yes", code=1)  # The SSH host is gone; the rest is cleaned.
     assert not list(user.home.rglob("image.sif"))
 
 
