@@ -269,8 +269,7 @@ def test_commands_work_in_a_project_that_was_moved(project: Path, monkeypatch: p
     terminal = Terminal(moved, dict(os.environ))
     assert "\n150000\n" in terminal.check_output("logs", "last", "wait", "--full")
     assert "--with FILE" in terminal.run("rerun", "last", "--from", "wait").stderr
-    terminal.check_output("rerun", "last", "--with", "blocking.yaml", "--watch")
-    terminal.check_output("rerun", "last", "--from", "wait")
+    terminal.check_output("rerun", "last", "--with", "blocking.yaml")  # The job runs again, as $PROJECT has changed.
     wait_until_sync(lambda: read_record(moved / ".warrener") is None)
     assert len(list_job_pids(moved)) == 2
     (moved / "nightly.yaml").write_text(f"{BLOCKING}schedule: {{cron: '0 2 * * *'}}\n")
