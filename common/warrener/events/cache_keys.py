@@ -223,6 +223,9 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
     )
     if not changed:
         return "the cache scope changed"
+    if "command" in changed:  # That explains why it names other programs.
+        common = before.keys() & after.keys()
+        changed = [name for name in changed if name in common or not name.startswith(f"{_FILE_PREFIX}the program ")]
     named = [_describe_part(name, before, after) for name in changed[:_MAX_NAMED_CHANGES]]
     more = len(changed) - len(named)
     return ", ".join(named) + (f", and {more:,} more" if more else "")
