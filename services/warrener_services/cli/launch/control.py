@@ -187,9 +187,8 @@ class ControlServer:
     ) -> RunFileResponse:
         """Answer a request about the jobs of a command, with the variables that this command has sent."""
         for _ in range(_ENV_POLLS):  # They are sent first, but on another socket.
-            env = next((envs[env_id] for envs in self._client_envs.values() if env_id in envs), None)
-            if env is None and env_id is not None and self.envs is not None:
-                env = self.envs.find(env_id)
+            sent = next((envs[env_id] for envs in self._client_envs.values() if env_id in envs), None)
+            env = self.envs.find(env_id) if sent is None and env_id and self.envs is not None else sent
             if env is not None or env_id is None:
                 return await targets.examine_jobs(task_queue, env, request)
             await asyncio.sleep(_ENV_POLL_S)
