@@ -264,6 +264,9 @@ def test_commands_work_in_a_project_that_was_moved(project: Path, monkeypatch: p
     (project / "go").touch()
     with connect(project) as connection:
         connection.client.submit("blocking.yaml").result(timeout=90)
+    wait_until_sync(lambda: read_record(project / ".warrener") is None)
+    copy = Terminal(shutil.copytree(project, project.with_name("copy"), symlinks=True), dict(os.environ))
+    assert "of which this project is a copy" in copy.run("rerun", "last", "--from", "wait").stderr
     moved = Path(shutil.move(project, project.with_name("moved")))
     monkeypatch.setenv("PROJECT", str(moved))
     terminal = Terminal(moved, dict(os.environ))

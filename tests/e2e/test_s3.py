@@ -161,6 +161,16 @@ def test_active_run_is_continued_only_with_the_same_objects(terminal, bucket):
     assert "got new" in run(terminal, "active.yaml")
 
 
+def test_publishing_waits_for_another_publisher(terminal, bucket):
+    args = prepare_pipeline(terminal, bucket)
+    bucket.write(lock := "results/.warrener/locks/other", b"")
+    with terminal.start_until("another run is publishing", "run", *args) as (process, _):
+        assert bucket.list_keys("results/out") == []
+        bucket.delete(lock)
+        process.communicate(timeout=120)
+    assert (process.returncode, bucket.list_keys("results/.warrener/locks")) == (0, [])
+
+
 def test_publishing_waits_while_the_bucket_is_full(terminal, bucket):
     args = prepare_pipeline(terminal, bucket)
     bucket.set_quota(1)

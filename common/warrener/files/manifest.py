@@ -271,6 +271,23 @@ class FileView:
         """Return whether a task has written or removed a path, or replaced a directory that contains it."""
         return any(_is_replaced(path, manifest) or _is_removed(path, manifest) for _, manifest in self._layers)
 
+    @cached_property
+    def project_dirs(self) -> set[str]:
+        """The output directories that tasks have written in the workflow's directory."""
+        found = (manifest.entries.get(path) for _, manifest in self._layers for path in manifest.removed)
+        return {entry.path for entry in found if entry and entry.is_in_project and entry.kind == "directory"}
+
+    def find_project_dir(self, path: str) -> Entry | None:
+        """Return the one of the `project_dirs` that has a path, unless a task has since replaced the path elsewhere."""
+        for task, manifest in reversed(self._layers):
+            for name in (path, *iter_parents(path)):
+                entry = manifest.entries.get(name)
+                if name in manifest.removed and entry and entry.is_in_project and entry.kind == "directory":
+                    return next(iter(_assign(task, [entry])))
+                if _is_replaced(name, manifest) and not (entry and entry.is_in_project):
+                    return None
+        return None
+
     def combine(self) -> Manifest:
         """Return one manifest that has the same effect as all of them."""
         return overlay(starmap(_assign, self._layers))

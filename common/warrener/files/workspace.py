@@ -209,7 +209,7 @@ class Workspace:
         names = [entry.path for entry in inner]
         names += (str(self.directory.absolute() / "support" / entry.path) for entry in plan.support)
         self._site.get_input_list(self._ref).write_bytes(os.fsencode("".join(f"{name}\0" for name in names)))
-        if inner:
+        if not plan.project_dir:
             (self.directory / "oldest").touch()
             os.utime(self.directory / "oldest", (1, 1))
         self._write("plan", placed)
@@ -266,10 +266,10 @@ class Workspace:
             fields, origins = json.loads((self.directory / "outputs").read_bytes())
             collected = CollectedOutputs.from_json(fields)
         except (FileNotFoundError, ValueError):
-            self._check_for_purge(placed.plan)
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
             scan.check_shared_inputs(self._real_dir / "linked")
             collected, origins = scan.run(self.directory / "results"), scan.origins
+            self._check_for_purge(placed.plan, collected)
             self._write("outputs", (collected, origins))
         files = {entry.key: entry for entry in collected.entries if entry.kind == "file"}
         for entry in files.values():
@@ -278,13 +278,17 @@ class Workspace:
         self._store.sync(files)
         return collected
 
-    def _check_for_purge(self, plan: WorkspacePlan) -> None:
-        """A job may delete its inputs. But if a purge has been here, the job may have worked with only some of them."""
-        if not plan.project_dir and not os.path.lexists(self.directory / "oldest"):
-            job_dir = self._get_job_dir(plan)
-            if lost := [e.path for e in plan.inputs if e.path[0] != "/" and not os.path.lexists(job_dir / e.path)]:
-                message = f"a purge of the file system has deleted the job's input {format_names(lost)}"
-                raise TaskFailedError(FailureCause.LOST, message)
+    def _check_for_purge(self, plan: WorkspacePlan, collected: CollectedOutputs) -> None:
+        """Raise `TaskFailedError` if a purge by age has been here, unless all of the job's files are known to exist."""
+        if plan.project_dir or os.path.lexists(self.directory / "oldest"):
+            return
+        job_dir, files = self._get_job_dir(plan), {entry.path for entry in collected.entries if entry.kind == "file"}
+        if lost := [e.path for e in plan.inputs if e.path[0] != "/" and not os.path.lexists(job_dir / e.path)]:
+            message = f"a purge of the file system has deleted the job's input {format_names(lost)}"
+            raise TaskFailedError(FailureCause.LOST, message)
+        if unknown := [name for name in plan.outputs or ["its directory"] if name not in files]:
+            message = f"a purge of the file system ran during the job, and may have deleted files in {unknown[0]}"
+            raise TaskFailedError(FailureCause.LOST, message)
 
     def _store_output(self, entry: Entry, path: Path, *, is_own: bool) -> None:
         is_movable = is_own and str(path).startswith(f"{self._real_dir}/") and os.access(path.parent, os.W_OK)
@@ -382,8 +386,19 @@ class _OutputScan:
         for number, name in enumerate(self._placed.linked):
             entry = self._inputs.get(posixpath.relpath(name, root))
             with suppress(FileNotFoundError):
-                if entry is not None and self._hash(linked_dir / str(number)) != entry.digest:
+                if entry is not None and self._hash(link := linked_dir / str(number)) != entry.digest:
                     raise _build_modified_error(entry, may_copy=not self._plan.outputs and entry.task >= 0)
+                if (
+                    entry is not None
+                    and entry.source
+                    and link.samefile(entry.source)
+                    and _is_touched(entry, link.stat())
+                ):
+                    raise TaskFailedError(
+                        FailureCause.REJECTED,
+                        f"the mode or time of your file {entry.path} changed while the job had a hard link to it; if "
+                        "the job does that, set `input_mode: copy`",
+                    )
         for entry in _list_delivered(self._plan):
             path = posixpath.join(self._plan.project_dir, entry.path)
             if entry.path not in self._outputs and _get_version(path) not in (self._placed.signatures[path], "missing"):
@@ -458,8 +473,7 @@ class _OutputScan:
         """Raise `TaskFailedError` if an input was modified, unless that makes it one of the job's outputs."""
         is_output = not self._plan.outputs and entry.task >= 0
         if not self._is_modified(entry, stats):
-            is_touched = (stats.st_mode & 0o777, stats.st_mtime_ns) != (entry.mode, entry.mtime_ns)
-            if is_output and is_touched and entry.kind == "file" and stat.S_ISREG(stats.st_mode):
+            if is_output and _is_touched(entry, stats) and entry.kind == "file" and stat.S_ISREG(stats.st_mode):
                 self._add(entry.path, self._job_dir / entry.path, stats)
             return
         if not is_output or (self._plan.input_mode == "symlink" and stat.S_ISLNK(stats.st_mode)):
@@ -618,6 +632,10 @@ def _build_modified_error(entry: Entry, *, may_copy: bool) -> TaskFailedError:
     if entry.task < 0:
         advice = f"to change the file in the workflow's directory, set `workdir: project`; {advice}"
     return TaskFailedError(FailureCause.REJECTED, f"the input {entry.path} was modified while the job ran; {advice}")
+
+
+def _is_touched(entry: Entry, stats: os.stat_result) -> bool:
+    return (stats.st_mode & 0o777, stats.st_mtime_ns) != (entry.mode, entry.mtime_ns)
 
 
 def _get_version(path: str) -> str:

@@ -39,7 +39,9 @@ from warrener.files.manifest import (
     is_inner_path,
     iter_parents,
     matches_glob,
+    may_overlap,
 )
+from warrener.files.workspace import iter_project_files
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_file, open_resolved_file, read_regular_file
 from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
@@ -224,10 +226,10 @@ class InputResolver:
             OSError: If a file cannot be examined.
         """
         spec, absolute, self._is_private = self._spec, list[str](), is_private
-        if is_private and not spec.inputs:
+        if is_all := is_private and not spec.inputs:
             earlier = (entry for entry in self._upstream.select(".") if not entry.tag or entry.task in direct)
         given = [entry for entry in earlier if is_private and entry.path.partition("/")[0] != _VALUES_DIR]
-        self._add(self._to_current(entry for entry in given if entry.base != CONFLICT))
+        self._add(self._to_current((entry for entry in given if entry.base != CONFLICT), "." if is_all else ""))
         for name in filterfalse(is_url, spec.inputs):
             if name.startswith("/") and not self._is_in_directory(name):
                 absolute.append(name)
@@ -311,16 +313,10 @@ class InputResolver:
         return TaskFailedError(FailureCause.ERROR, f"the job's input {name} {reason}")
 
     def _select_upstream(self, name: str) -> list[Entry]:
-        return [] if is_external_path(name) else [*self._to_current(self._upstream.select_with_targets([name]))]
+        return [] if is_external_path(name) else self._to_current(self._upstream.select_with_targets([name]), name)
 
-    def _to_current(self, entries: Iterable[Entry]) -> Iterator[Entry]:
-        """Replace the files that tasks wrote in the workflow's directory with what is there now."""
-        for entry in entries:
-            path = self._directory / entry.path if entry.is_in_project and self._directory else None
-            if path is not None and entry.kind == "file" and path.is_file():
-                yield next(self._reader.list_entries(entry.path, path))._replace(task=entry.task)
-            else:
-                yield entry
+    def _to_current(self, entries: Iterable[Entry], pattern: str) -> list[Entry]:
+        return list_current(entries, pattern, self._upstream, self._directory, self._reader)
 
     def _match_sources(self, name: str) -> list[str]:
         in_directory = match_source_paths(self._directory, name) if self._directory else ()
@@ -455,6 +451,36 @@ class InputResolver:
             elif name.endswith(".py") or "python" in first_line:
                 for module in find_local_imports(base / name, [base]):
                     yield CommandWord(str(module if name.startswith("/") else module.relative_to(base)))
+
+
+def list_current(
+    entries: Iterable[Entry], pattern: str, outputs: FileView, directory: Path | None, reader: SourceReader
+) -> list[Entry]:
+    """Replace what tasks wrote in the workflow's directory with what is there now, because others may have changed it.
+
+    Args:
+        entries: The entries of `outputs` that `pattern` selects.
+        pattern: Selects the files that were added to an output directory. If it is empty, none are.
+        outputs: The outputs of the tasks.
+        directory: The workflow's directory, if this host can see it.
+        reader: Reads its files. The new entries have no digests yet.
+    """
+    found = {entry.path: entry for entry in entries}
+    if directory is None:
+        return [*found.values()]
+    for name, entry in [*found.items()] if outputs.project_dirs else ():
+        root = entry.is_in_project and outputs.find_project_dir(name)
+        if root and (directory / root.path).is_dir() and not os.path.lexists(directory / name):
+            del found[name]
+    for root_path in (path for path in outputs.project_dirs if pattern and may_overlap(path, pattern)):
+        inner = "/".join((root_path, *pattern.split("/")[root_path.count("/") + 1 :]))
+        for name, _, _ in iter_project_files(directory, [inner]):
+            if name not in found and (root := outputs.find_project_dir(name)) and (directory / name).exists():
+                found[name] = next(reader.list_entries(name, directory / name))._replace(task=root.task)
+    for name, entry in found.items():
+        if entry.is_in_project and entry.kind == "file" and (directory / name).is_file():
+            found[name] = next(reader.list_entries(name, directory / name))._replace(task=entry.task)
+    return [*found.values()]
 
 
 def _is_conflict(entry: Entry) -> bool:

@@ -250,9 +250,10 @@ class StageExecutor:
             return await offer_to_client(to, publication, upstream, run)
         if is_url(to):
             progress = StagingProgressTracker(assignment, 1)
-            publisher = BucketPublisher(to, self._transfers.get_object_store(to), run)
+            report_wait = partial(_report_wait, assignment)
+            publisher = BucketPublisher(to, self._transfers.get_object_store(to), run, report_wait)
             request = partial(publisher.publish, publication, upstream, progress.observe)
-            result = await retry_while_unavailable(request, partial(_report_wait, assignment))
+            result = await retry_while_unavailable(request, report_wait)
             progress.finish()
         else:
             access = await run_in_thread(LocalAccess.from_settings, self._settings)

@@ -1,7 +1,8 @@
 """Delivers the results of a run to the directory or bucket that the workflow's `publish` field names.
 
-Both follow the rules of `warrener.files.delivery_record`. A bucket has neither renames nor locks: its objects are
-replaced one by one, and only the runs of one worker wait for each other.
+Both follow the rules of `warrener.files.delivery_record`. A bucket has no renames, so its objects are replaced one by
+one. It has no locks either: a publisher writes an object in `.warrener/locks/`, and goes on only if a listing then
+shows no other recent one. This relies on the read-after-write consistency of S3.
 """
 
 from __future__ import annotations
@@ -11,15 +12,16 @@ import os
 import secrets
 import time
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from weakref import WeakValueDictionary
 
-from warrener.core.concurrency import map_concurrently
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.backoff import Backoff
+from warrener.core.concurrency import cancel_and_wait, map_concurrently
+from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.files.base import WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, ContentNeededError, open_delivery
 from warrener.files.delivery_record import DeliveryRecord, Publication
 from warrener.files.local_access import LocalAccess
@@ -27,14 +29,14 @@ from warrener.files.manifest import Entry, FileView
 from warrener.files.run_files import RunFiles
 from warrener.fs.threads import run_in_thread
 from warrener.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
-from warrener.workflows.job_inputs import SourceReader
+from warrener.workflows.job_inputs import SourceReader, list_current
 from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches, select_published
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.directory_copy import MAX_CONCURRENT_FILES
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
-_RECORD_NAME = f"{STATE_DIR_NAME}/published.json"
-_bucket_locks = WeakValueDictionary[str, asyncio.Lock]()
+_RECORD_NAME, _LOCKS_DIR = f"{STATE_DIR_NAME}/published.json", f"{STATE_DIR_NAME}/locks/"
+_LOCK_RENEWAL_S, _LOCK_EXPIRY_S = 10.0, 40.0
 
 
 async def publish_to_directory(
@@ -49,7 +51,9 @@ async def publish_to_directory(
         project_dir, entries = None, select_published(outputs, run.patterns)
         with suppress(TaskFailedError):
             directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
-            entries = [_read_current(entry, directory, SourceReader(access, files.local.digests)) for entry in entries]
+            reader = SourceReader(access, files.local.digests)
+            for pattern in run.patterns:
+                entries = [*map(reader.add_digest, list_current(entries, pattern, outputs, directory, reader))]
             state_dir = directory / STATE_DIR_NAME
             is_writable = os.access(state_dir if state_dir.exists() else directory, os.W_OK)
             project_dir = access.resolve(directory, writing=True) if is_writable else None
@@ -101,18 +105,13 @@ async def offer_to_client(to: str, run: Publication, outputs: FileView, task: Ta
     return {"result_list": RESULT_LIST}
 
 
-def _read_current(entry: Entry, directory: Path, reader: SourceReader) -> Entry:
-    """Return a file as it is now if its task wrote it in the workflow's directory, where others may have changed it."""
-    if not entry.is_in_project or entry.kind != "file" or not (directory / entry.path).is_file():
-        return entry
-    return reader.add_digest(next(reader.list_entries(entry.path, directory / entry.path)))
-
-
 class BucketPublisher:
     """Publishes to a URL. Its record and backups are in `.warrener/` there, because workers may share nothing else."""
 
-    def __init__(self, url: str, bucket: ObjectStoreTransfer, files: TaskDirectoryTransfer) -> None:
-        self._url, self._bucket, self._files = url.rstrip("/") + "/", bucket, files
+    def __init__(
+        self, url: str, bucket: ObjectStoreTransfer, files: TaskDirectoryTransfer, report_wait: WaitReporter
+    ) -> None:
+        self._url, self._bucket, self._files, self._report_wait = url.rstrip("/") + "/", bucket, files, report_wait
         self._backup_url = (
             f"{self._url}{STATE_DIR_NAME}/backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}/"
         )
@@ -122,7 +121,7 @@ class BucketPublisher:
         """Upload the files that differ, and remove the stale ones. Raises `TaskFailedError` and `OSError`."""
         selected = await run_in_thread(select_published, outputs, run.patterns, has_links=False)
         entries = [entry for entry in selected if entry.kind == "file"]
-        async with _bucket_locks.setdefault(self._url, asyncio.Lock()):
+        async with self._lock():
             record = DeliveryRecord(saved := await self._read_record())
             plan = await run_in_thread(record.plan, selected, run, lambda _: True)
             plan = plan._replace(entries=[entry for entry in plan.entries if entry.kind == "file"])
@@ -156,12 +155,55 @@ class BucketPublisher:
             return b"".join([chunk async for chunk in source.read(0)])
 
     async def _save_record(self, record: DeliveryRecord, saved: bytes) -> bytes:
+        if (data := await run_in_thread(record.to_bytes)) != saved:
+            await self._write(_RECORD_NAME, data)
+        return data
+
+    async def _write(self, name: str, data: bytes) -> None:
         async def read(start: int) -> AsyncIterator[bytes]:
             yield data[start:]
 
-        if (data := await run_in_thread(record.to_bytes)) != saved:
-            await self._bucket.store(TransferSourceFile(_RECORD_NAME, read, len(data)), self._url + _RECORD_NAME)
-        return data
+        await self._bucket.store(TransferSourceFile(name, read, len(data)), self._url + name)
+
+    @asynccontextmanager
+    async def _lock(self) -> AsyncIterator[None]:
+        """Keep other publishers out. Credentials that permit no listing get no lock, just as they get no record."""
+        name, backoff = f"{_LOCKS_DIR}{secrets.token_hex(8)}", Backoff(initial_s=0.2)
+        try:
+            await self._bucket.has_directory(self._url + _LOCKS_DIR)
+        except StorageUnavailableError:
+            raise
+        except TaskFailedError:
+            yield
+            return
+
+        async def renew() -> None:
+            while True:
+                await asyncio.sleep(_LOCK_RENEWAL_S)
+                with suppress(TaskFailedError):
+                    await self._write(name, b"")
+
+        renewal = None
+        try:
+            while not await self._try_lock(name):
+                self._report_wait(f"waiting: another run is publishing to {self._url}")
+                await backoff.wait()
+            self._report_wait("")
+            renewal = asyncio.create_task(renew())
+            yield
+        finally:
+            await cancel_and_wait(*filter(None, [renewal]))
+            with suppress(TaskFailedError):  # The lock also expires.
+                await self._bucket.delete([self._url + name])
+
+    async def _try_lock(self, name: str) -> bool:
+        await self._write(name, b"")
+        times = {file.path: file.mtime_s or 0.0 for file in await self._bucket.list_files(self._url + _LOCKS_DIR)}
+        now_s = times.pop(self._url + name, time.time())  # The server's clock.
+        is_free = all(now_s - time_s > _LOCK_EXPIRY_S for time_s in times.values())
+        with suppress(TaskFailedError):
+            await self._bucket.delete([*times] if is_free else [self._url + name])
+        return is_free
 
     async def _back_up(self, name: str) -> None:
         async with self._bucket.open(self._url + name) as source:

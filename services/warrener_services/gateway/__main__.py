@@ -87,6 +87,7 @@ async def run(
                 backlog=RunBacklogLimiter(lambda: get_effective_settings(settings).backlog),
                 apply_config=lambda values: apply_dynamic_config(settings, values),
                 secrets=settings.secrets_dir,
+                state_dir=settings.state,
                 hosts=settings.stage_hosts,
                 is_single_user=settings.is_single_user,
                 relies_on_local_mail=settings.has_memory_broker and settings.mail_servers == (LOCAL_MAIL_SERVER,),

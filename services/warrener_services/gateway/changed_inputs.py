@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from warrener.client.state_directory import find_project_state
 from warrener.core.errors import ConflictError, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
@@ -111,11 +112,23 @@ async def check_definition(gateway: GatewayContext, run: RunRow, *, check_files:
             if not directory.is_dir() or directory.stat().st_ino != inode:
                 problem = f"the directory {directory} of run {root.id} has been moved, replaced or deleted"
                 raise ConflictError(f"{problem}; {suggest_linked_run(root.id)}")
+            if _is_copy(gateway.state_dir, find_project_state(directory)):
+                problem = f"run {root.id} belongs to {directory}, of which this project is a copy"
+                raise ConflictError(f"{problem}; {suggest_linked_run(root.id)}")
         if check_files:
             check_embedded_files(definition, root.id)
 
     if root.origin_type is None:
         await asyncio.to_thread(check)
+
+
+def _is_copy(state_dir: Path, other: Path | None) -> bool:
+    """Return whether one state directory is a copy of another. Each one generates its own keys."""
+    key = "keys/dispatch.pub"
+    with suppress(OSError):
+        if other is not None and not other.samefile(state_dir):
+            return (state_dir / key).read_bytes() == (other / key).read_bytes()
+    return False
 
 
 def _build_error(run: RunRow, check: _Check, problem: str) -> ConflictError:

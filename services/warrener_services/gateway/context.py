@@ -190,6 +190,7 @@ class GatewayContext:
     _scheduling: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
     secrets: Path = Path("/nonexistent")
     """The directory with the secrets that sign and verify webhooks."""
+    state_dir: Path = Path("/nonexistent")
     hosts: Sequence[str] = ()
     """The hosts with private addresses that webhooks are allowed to use."""
     files: FileRequestHandler | None = None

@@ -203,6 +203,8 @@ def test_source_that_the_job_cannot_write_is_never_copied(
     monkeypatch.setattr(os, "access", lambda path, mode: mode != os.W_OK and access(path, mode))
     assert (jobs.start(jobs.read_source("in", source))[1] / "in").samefile(source)
     assert [*jobs.store.list_contents()] == []
+    with pytest.raises(TaskFailedError, match="the mode or time of your file in changed"):
+        jobs.run("touch -d 2020-01-01 in; touch out", jobs.read_source("in", source), outputs=["out"])
 
 
 @SIZES
@@ -257,6 +259,15 @@ def test_purged_directory_is_a_lost_attempt(jobs: Jobs) -> None:
     with pytest.raises(TaskFailedError) as raised:
         workspace.collect()
     assert raised.value.cause is FailureCause.LOST
+
+
+@pytest.mark.parametrize("outputs", [[], ["d"], ["d/*"]])
+def test_outputs_that_a_purge_may_have_thinned_are_a_lost_attempt(jobs: Jobs, outputs: list[str]) -> None:
+    script = f"mkdir -p d; touch d/new; touch -d 2020-01-01 d/old; find {jobs.site.work_dir} -mtime +30 -delete"
+    with pytest.raises(TaskFailedError, match=r"a purge .* may have deleted files in") as raised:
+        jobs.run(script, outputs=outputs)
+    assert raised.value.cause is FailureCause.LOST
+    assert [entry.path for entry in jobs.run(script, outputs=["d/new"])] == ["d/new"]
 
 
 def test_deleting_a_temporary_output_leaves_an_equal_file(jobs: Jobs) -> None:

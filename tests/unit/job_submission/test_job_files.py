@@ -69,6 +69,8 @@ def jobs(tmp_path: Path) -> Jobs:
 
 
 NOTES, PROJECT, PARTS = {"inputs": ["notes"]}, {"workdir": "project"}, {"inputs": ["*.p"], "outputs": ["*.p"]}
+MAKE_DIR = "mkdir d; echo a > d/a.p; echo b > d/b.p", {**PROJECT, "outputs": ["d"]}
+READ_DIR = [("find . -path './d/*' | sort", {}), ("find d | sort", {"inputs": ["d"]}), ("cat d/*.p d/e/f", NOTES)]
 
 
 @pytest.mark.parametrize("steps", [
@@ -79,6 +81,9 @@ NOTES, PROJECT, PARTS = {"inputs": ["notes"]}, {"workdir": "project"}, {"inputs"
     [("echo new > notes; echo row >> notes", {}), ("cat notes", {})],
     [("mv data/a.txt data/b.txt", {}), ("cat data/*.txt", {})],
     [("touch a.p b.p", {}), ("mv a.p c.p", PARTS), ("echo *.p", {})],
+    *([MAKE_DIR, ("rm d/a.p; mkdir d/e; echo c | tee d/c.p d/e/f", PROJECT), last] for last in READ_DIR),
+    [MAKE_DIR, ("rm d/b.p", {}), ("find d | sort", {})],
+    [MAKE_DIR, ("rm -r d; mkdir d; touch d/z", {"outputs": ["d"]}), ("find d | sort", {})],
     [("ln -s notes link", {}), ("cat link", {})],
     [("cat /etc/../etc/passwd; echo new > notes", {}), ("cat notes", {})],
     [("mkdir more; echo b > more/b.txt", {}), ("cat */*.txt", {})],

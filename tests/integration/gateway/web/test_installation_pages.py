@@ -79,7 +79,8 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     await wait_for_run(client, holder.id, "running")
     await wait_until(lambda: client.get_task(holder.id, "cut"), lambda task: task.state == "running")
     limited = await client.submit({"workflow": "cad", "tasks": {"draw": {"limits": ["licence"], "argv": ["true"]}}})
-    overview = await wait_until(lambda: fetch("/"), has("#backlog"))
+    await wait_for_run(client, limited.id, "running")
+    overview = await wait_until(lambda: fetch("/"), has("#backlog .wait-cause[href='/limits/licence']"))
 
     assert list_texts(overview, ".stat-value")[:3] == ["3", "2", "1"]
     assert get_text(overview, "#failures .badge") == "2 runs"
