@@ -82,7 +82,8 @@ _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _ABSENT_PATH_PATTERN = re.compile(
     r"""(?<![^\s'])(/[^\s:']+)'?: No such file|No such file or directory: ['"](/.*)['"]"""
 )
-_HARD_LINK_PATTERN = re.compile(r"other links?|hard ?link", re.IGNORECASE)
+_HARD_LINK_PATTERN = re.compile(r"other links?|hard ?link|changed as we read it", re.IGNORECASE)
+"""What `gzip` and `xz` say about a hard link, and what `tar` says if another job links the file while it reads."""
 
 
 class _Resolved(NamedTuple):

@@ -329,6 +329,9 @@ class Scenario:
 
     def _accept_refusal(self, command: Command) -> None:
         """Count a failure that names an excused file, and remove the user's file if it is in the way."""
+        if "changed as we read it" in command.output and "set `input_mode: copy`" in command.output:
+            self._note("refusal (tar noticed another job's link)")
+            return
         named = {path: reason for path, reason in self._excuses.items() if path in command.output}
         named = {
             path: reason for path, reason in named.items() if reason != "edited result" or "results" in command.output
