@@ -386,19 +386,8 @@ class _OutputScan:
         for number, name in enumerate(self._placed.linked):
             entry = self._inputs.get(posixpath.relpath(name, root))
             with suppress(FileNotFoundError):
-                if entry is not None and self._hash(link := linked_dir / str(number)) != entry.digest:
-                    raise _build_modified_error(entry, may_copy=not self._plan.outputs and entry.task >= 0)
-                if (
-                    entry is not None
-                    and entry.source
-                    and link.samefile(entry.source)
-                    and _is_touched(entry, link.stat())
-                ):
-                    raise TaskFailedError(
-                        FailureCause.REJECTED,
-                        f"the mode or time of your file {entry.path} changed while the job had a hard link to it; if "
-                        "the job does that, set `input_mode: copy`",
-                    )
+                if entry is not None:
+                    self._check_link(entry, linked_dir / str(number))
         for entry in _list_delivered(self._plan):
             path = posixpath.join(self._plan.project_dir, entry.path)
             if entry.path not in self._outputs and _get_version(path) not in (self._placed.signatures[path], "missing"):
@@ -407,6 +396,20 @@ class _OutputScan:
                     f"the input {entry.path} changed in the workflow's directory while the job ran; if the job updates "
                     "it, list it in outputs as well; if another run has replaced it, set `workdir: private`",
                 )
+
+    def _check_link(self, entry: Entry, link: Path) -> None:
+        if self._hash(link) != entry.digest:
+            raise _build_modified_error(entry, may_copy=not self._plan.outputs and entry.task >= 0)
+        # A file that was rewritten with the same content was incomplete for a while, and only its time shows that.
+        stats = link.stat()
+        if stats.st_mtime_ns != entry.mtime_ns or (
+            _is_touched(entry, stats) and entry.source and link.samefile(entry.source)
+        ):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the time or mode of the input {entry.path} changed while the job had a hard link to it; if a job "
+                "does that, give it `input_mode: copy`",
+            )
 
     def run(self, results_dir: Path) -> CollectedOutputs:
         if self._plan.project_dir:

@@ -120,6 +120,15 @@ def test_write_to_a_linked_input_fails_every_job_that_has_it(jobs: Jobs, outputs
         reader.collect()
 
 
+def test_rewriting_a_linked_input_with_its_own_content_fails_every_job_that_has_it(jobs: Jobs) -> None:
+    inputs = jobs.run(f"head -c {LARGE_BYTES} /dev/urandom > in; touch -d 2020-01-01 in")
+    (reader, directory), (_, other) = jobs.start(inputs), jobs.start(inputs)
+    bash(f"cp in backup; : > in; cp {directory}/in {directory}/out; cat backup > in", other)
+    with pytest.raises(TaskFailedError, match="the time or mode of the input in changed"):
+        reader.collect()
+    assert jobs.run("cp in out", inputs, outputs=["out"])[0].digest == inputs[0].digest
+
+
 @SIZES
 def test_input_that_is_also_an_output_is_a_private_copy(jobs: Jobs, size: int) -> None:
     first = jobs.run(f"head -c {size} /dev/zero > db", outputs=["db"])
@@ -203,8 +212,8 @@ def test_source_that_the_job_cannot_write_is_never_copied(
     monkeypatch.setattr(os, "access", lambda path, mode: mode != os.W_OK and access(path, mode))
     assert (jobs.start(jobs.read_source("in", source))[1] / "in").samefile(source)
     assert [*jobs.store.list_contents()] == []
-    with pytest.raises(TaskFailedError, match="the mode or time of your file in changed"):
-        jobs.run("touch -d 2020-01-01 in; touch out", jobs.read_source("in", source), outputs=["out"])
+    with pytest.raises(TaskFailedError, match="the time or mode of the input in changed"):
+        jobs.run("chmod +x in; touch out", jobs.read_source("in", source), outputs=["out"])
 
 
 @SIZES
