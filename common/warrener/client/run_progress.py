@@ -216,7 +216,7 @@ class RunFollower:
         while not (detail := self.retry(poll)).is_finished:
             etag = detail.etag
             # A large run changes constantly, and counting its tasks takes the server longer.
-            counting_pause_s = min(detail.task_count / 25_000, 4)
+            counting_pause_s = min(detail.task_count / 3_000, 1 + detail.task_count / 25_000, 4)
             pause_s = _MIN_PAUSE_S + _PAUSE_PER_LISTED_TASK_S * len(detail.tasks) + counting_pause_s
             self.retry(partial(self.client.has_finished, run, wait_s=pause_s))
         return detail

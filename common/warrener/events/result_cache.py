@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import NO_RESULT_REASON
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow, ResultCacheEntryRow, TaskWaitRow
@@ -45,12 +46,19 @@ def find_miss_reason(
         now: The time of the lookup.
         project_outputs: See `InputDigests`.
     """
-    if entry is not None and project_outputs not in (None, parse_task_files(entry.files).output_digest):
-        return CHANGED_OUTPUTS_REASON
     if entry is not None:
-        return None if ttl is None or now - entry.at < ttl else "its cached result has expired"
+        return find_stale_reason(entry, ttl, now, project_outputs)
     previous = tx.events.get_latest_result(task_id)
     return NO_RESULT_REASON if previous is None else describe_key_change(json.loads(previous.parts), parts)
+
+
+def find_stale_reason(
+    entry: ResultCacheEntryRow, ttl: timedelta | None, now: datetime, project_outputs: str | None
+) -> str | None:
+    """Return why a computed result is of no use to a task, if so. The arguments are those of `find_miss_reason`."""
+    if project_outputs is not None and project_outputs != parse_task_files(entry.files).output_digest:
+        return CHANGED_OUTPUTS_REASON
+    return None if ttl is None or now - entry.at < ttl else "its cached result has expired"
 
 
 def finish_leader(
@@ -77,19 +85,34 @@ def finish_leader(
     else:
         due_at = None if condition.ttl is None else journal.now + max(condition.ttl, _MIN_RETENTION)
         computed = result._replace(output=output, attempt=attempt, files=files, at=journal.now, due_at=due_at)
-        _save_holder(journal, computed, wait)
+        journal.rows.results.put(computed._replace(used_at=journal.now, holder_run=wait.run))
 
 
-def record_use(journal: EventJournal, wait: TaskWaitRow, ticket: str, files: str | None) -> None:
-    """Let a cached result outlive earlier runs, because a task has succeeded with it, or has recreated its `files`."""
-    condition = load_only_condition(wait, CacheCondition)
-    result = journal.rows.results.get_one(condition.key)
-    if result is not None and result.ticket == ticket and result.output is not None:
-        _save_holder(journal, result._replace(task_id=condition.task_id, files=files), wait)
+class ResultUse(NamedTuple):
+    """Says that a task of `run` has succeeded with a cached result, or has created its `files` again.
+
+    `task_id` is that of the task's key, and `is_new` says that the statistics do not have its lookup yet.
+    """
+
+    run: RunId
+    project: str
+    key: str
+    ticket: str
+    files: str | None
+    task_id: str = ""
+    is_new: bool = False
 
 
-def _save_holder(journal: EventJournal, result: ResultCacheEntryRow, wait: TaskWaitRow) -> None:
-    journal.rows.results.put(result._replace(used_at=journal.now, holder_run=wait.run))
+def record_uses(journal: EventJournal, uses: Sequence[ResultUse]) -> None:
+    """Count hits, and let their results outlive the earlier runs."""
+    results = journal.rows.results.get(use.key for use in uses)
+    for use in uses:
+        journal.cache_stats[use.project].update(lookups=use.is_new, hits=use.is_new)
+        if (result := results.get(use.key)) is not None and result.ticket == use.ticket and result.output is not None:
+            results[use.key] = result._replace(
+                task_id=use.task_id or result.task_id, files=use.files, used_at=journal.now, holder_run=use.run
+            )
+    journal.rows.results.put(*results.values())
 
 
 def release_leader(journal: EventJournal, wait: TaskWaitRow) -> TaskWaitRow:

@@ -70,7 +70,7 @@ class LocalAccess:
 
     def is_forbidden(self, real_path: Path) -> bool:
         """Return whether a path without symlinks is in one of Warrener's own directories."""
-        return any(real_path.is_relative_to(directory) for directory in self.forbidden)
+        return f"{real_path}/".startswith(tuple(f"{directory}/" for directory in self.forbidden))
 
     def resolve(self, path: Path | str, *, writing: bool = False) -> Path:
         """Return an absolute path with its symlinks resolved. The file need not exist.
@@ -83,8 +83,10 @@ class LocalAccess:
         if self.is_forbidden(real_path):
             message = f"{shown} is in one of Warrener's own directories, which workflows cannot read or write"
             raise TaskFailedError(FailureCause.REJECTED, message)
+        if self.trusts_workflows:
+            return real_path
         roots = self.list_roots(writing=writing)
-        if not self.trusts_workflows and not any(real_path.is_relative_to(root.resolve()) for root in roots):
+        if not any(real_path.is_relative_to(root.resolve()) for root in roots):
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"{shown} is outside the directories that this worker may {'write' if writing else 'read'} "

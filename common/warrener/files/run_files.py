@@ -52,6 +52,8 @@ from warrener.messages.files import FilesRequest, Layer
 
 _MAX_CACHED_ENTRIES = 500_000
 _MAX_CACHED_UPLOADS = 16
+_MAX_INLINE_LAYERS = 10
+"""Combining so few manifests takes less time than a switch to a thread. Large ones are not combined."""
 _MIN_REPORTED_BYTES = 1024 * 1024
 
 
@@ -189,7 +191,8 @@ class RunFiles:
     async def load(self, layers: Sequence[Layer]) -> FileView:
         """Return the files that upstream tasks have left. Raise `MissingContentError` if a manifest is missing."""
         manifests = await self.load_manifests({layer.manifest for layer in layers})
-        return await run_in_thread(build_view, layers, manifests) if layers else FileView()
+        is_large = len(layers) > _MAX_INLINE_LAYERS
+        return await run_in_thread(build_view, layers, manifests) if is_large else build_view(layers, manifests)
 
     async def load_manifests(self, digests: Collection[str], *, are_inputs: bool = False) -> dict[str, Manifest]:
         """Return those of some manifests that exist. A manifest of inputs may also have absolute paths."""

@@ -53,7 +53,6 @@ class CacheHit:
         output: The cached output, as JSON.
         producer: The `run`, `n` and `attempt` that computed the result.
         ticket: The ticket under which the result is stored.
-        counted: The outcome under which the lookup was counted in the cache statistics.
         message: The status message that the task gets when it succeeds.
         files: The `TaskFiles` of the result, as JSON.
     """
@@ -61,7 +60,6 @@ class CacheHit:
     output: str
     producer: dict[str, Json]
     ticket: str
-    counted: CacheOutcome
     message: str
     files: str | None = None
 

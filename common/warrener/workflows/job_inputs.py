@@ -94,6 +94,13 @@ class SourceReader:
     def __init__(self, access: LocalAccess, digests: DigestCache | None) -> None:
         self.access, self._digests = access, digests
         self._known: dict[tuple[str, bool], Entry] = {}
+        self._directories: dict[tuple[str | None, int | None], Path] = {}
+
+    def resolve_directory(self, directory: str | None, inode: int | None) -> Path:
+        """Return the result of `LocalAccess.resolve_workflow_directory`, and raise its errors."""
+        if (directory, inode) not in self._directories:
+            self._directories[directory, inode] = self.access.resolve_workflow_directory(directory, inode)
+        return self._directories[directory, inode]
 
     def list_entries(self, name: str, path: Path, *, root: Path | None = None) -> Iterator[Entry]:
         """Yield the file or directory at a path, and everything in it, without digests. The job calls it `name`.
@@ -193,7 +200,7 @@ class InputResolver:
         self._directory: Path | None = None
         self._directory_error = ""
         try:
-            self._directory = reader.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+            self._directory = reader.resolve_directory(spec.directory, spec.directory_inode)
         except TaskFailedError as error:
             paths = (*spec.inputs, *(word.text for word in list_job_words(spec)))
             is_misled = isinstance(error, OtherDirectoryError) and any(

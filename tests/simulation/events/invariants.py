@@ -42,6 +42,7 @@ _FORBIDDEN_ROWS = {
         AND id NOT IN (SELECT run FROM deliveries WHERE run NOT NULL)""",
 }
 _CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
+_DIRECT_HITS = """SELECT subject || ' ' || at, 'hits' FROM inbox_items WHERE type = 'result_used' AND body ->> '$[6]'"""
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL AND name NOT LIKE '%][]'"""
 _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
@@ -65,7 +66,7 @@ class EventInvariantChecker:
         for what, rows in _MET.items():
             for (name,) in self._query(f"{asleep} AND EXISTS (SELECT 1 FROM {rows})", soon):
                 self._loop.violate(f"the wait {name} sleeps, and its {what} has come")
-        self._cache_lookups.update(self._query(_CACHE_LOOKUPS))
+        self._cache_lookups.update(self._query(f"{_CACHE_LOOKUPS} UNION ALL {_DIRECT_HITS}"))
         before, self._ended = self._ended, {*self._query(_ENDS)}
         # A large run that was queued to restart has its final state again while it is being reopened.
         reopening = self._query("SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL AND paused_at NOT NULL")

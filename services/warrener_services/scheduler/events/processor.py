@@ -36,7 +36,7 @@ from warrener.events.journal import (
     delete_expired_results,
     open_journal,
 )
-from warrener.events.result_cache import finish_leader, record_use, release_leader
+from warrener.events.result_cache import ResultUse, finish_leader, record_uses, release_leader
 from warrener.events.target_circuits import close_circuit, grant_probe, record_failure
 from warrener.events.topics import EVENT_WAIT_TYPES
 from warrener.events.wait_conditions import (
@@ -63,7 +63,6 @@ _TASK_ITEM_TYPES = (
     EventProcessorInboxType.STOP,
     EventProcessorInboxType.TASK_ENDED,
     EventProcessorInboxType.RESULT_COMPUTED,
-    EventProcessorInboxType.RESULT_USED,
     EventProcessorInboxType.RELEASED,
 )
 
@@ -78,6 +77,7 @@ class EventInboxHandler:
         names += [item.subject for item in items if item.type == EventProcessorInboxType.WAIT]
         self._waits = WaitChangeSet(journal, journal.rows.waits.get(names).values())
         self._started: set[str] = set()
+        self._uses: list[ResultUse] = []
         self._expected_partitions: dict[str, list[TaskWaitTopicRow]] = {}
         self._announcements: dict[str, list[DatasetAnnouncement]] = defaultdict(list)
 
@@ -91,6 +91,7 @@ class EventInboxHandler:
             if journal.is_over_budget:
                 break
         self._flush_announcements()
+        record_uses(journal, self._uses)
         old = {*rows.interests.list_where_in("wait", self._expected_partitions)}
         new = {interest for interests in self._expected_partitions.values() for interest in interests}
         rows.interests.delete(old - new)
@@ -136,12 +137,10 @@ class EventInboxHandler:
                 grant_probe(journal, journal.rows.circuits.get_one(subject), int(item.body))
 
     def _update_cache_entry(self, item: EventProcessorInboxRow) -> None:
-        if (wait := self._waits.current.get(f"{item.subject}/{DeferredWaitType.CACHE}")) is None:
-            return
-        if item.type == EventProcessorInboxType.RELEASED:
+        if item.type == EventProcessorInboxType.RESULT_USED:
+            self._uses.append(ResultUse(*json.loads(item.body)))
+        elif (wait := self._waits.current.get(f"{item.subject}/{DeferredWaitType.CACHE}")) is not None:
             self._waits.current[wait.name] = release_leader(self._journal, wait)
-        else:
-            record_use(self._journal, wait, **json.loads(item.body))
 
     def _flush_announcements(self) -> None:
         while self._announcements:

@@ -30,10 +30,10 @@ from warrener.db.rows.events import (
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
 from warrener.messages.control import SchedulerWakeupMessage
-from warrener.scheduling.wait_state import CacheHit, TaskWaitState, parse_wait_state
+from warrener.scheduling.wait_state import TaskWaitState, parse_wait_state
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
-from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_from_cache, succeed_task
+from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
 from warrener_services.scheduler.lifecycle.priorities import restore_queue_times
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, get_block_condition
@@ -121,7 +121,7 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
     if row.wait_type is DeferredWaitType.CALLBACK:
         _complete_deferred_task(tick, row, wakeup)
     elif reason is TaskWakeReason.HIT:
-        succeed_from_cache(tick, row, CacheHit(**json.loads(wakeup.value)[0], message=wakeup.message))
+        _resume_after_wait(tick, row, replace(state, ticket=None))
     elif reason is TaskWakeReason.LEAD:
         (lead,) = json.loads(wakeup.value)
         tick.tasks.mark_dirty(row)

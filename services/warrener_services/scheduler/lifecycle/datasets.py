@@ -24,7 +24,7 @@ from warrener.workflows.planning.unresolved_spec import build_context, parse_unr
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line
-from warrener_services.scheduler.lifecycle.file_requests import set_files, update_cache_entry
+from warrener_services.scheduler.lifecycle.file_requests import set_files
 from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -87,7 +87,6 @@ def succeed_from_cache(tick: Tick, row: TaskRow, hit: CacheHit) -> None:
             row, cache_hit=replace(hit, output="", files=None), input_parts=None
         )  # The row has them.
         row.cache_miss = None
-        update_cache_entry(tick, row)
 
 
 def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> list[str]:

@@ -15,14 +15,13 @@ from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, RECREATE_SUFFIX, TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, LEASED_STATES, SkipReason, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
-from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers
+from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers, load_task
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -43,8 +42,8 @@ def _get_environment_number(row: TaskRow) -> int | None:
 def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     """Return the task that builds a job's environment, if it has one."""
     if row.kind == TaskKind.JOB and TaskFlag.HELPER in row.flags:
-        row = _load_task(tick, row, row.parent) or row
-    return _load_task(tick, row, _get_environment_number(row))
+        row = load_task(tick, row.run, row.parent) or row
+    return load_task(tick, row.run, _get_environment_number(row))
 
 
 def list_unfinished_builders(tick: Tick, rows: Iterable[TaskRow]) -> list[TaskRow]:
@@ -54,7 +53,7 @@ def list_unfinished_builders(tick: Tick, rows: Iterable[TaskRow]) -> list[TaskRo
         for row in rows
         if row.kind == TaskKind.JOB and row.parent is None and row.templated and find_row_fault(row) is None
     }
-    builders = (_load_task(tick, row, n) for (_, n), row in jobs.items())
+    builders = (load_task(tick, row.run, n) for (_, n), row in jobs.items())
     return [row for row in builders if row and row.state not in FINAL_TASK_STATES and find_row_fault(row) is None]
 
 
@@ -75,19 +74,11 @@ def skip_build(tick: Tick, builder: TaskRow) -> None:
         tick.transition(builder, TaskTransition.SKIP, cause=SkipReason.NEED, message=message)
 
 
-def _load_task(tick: Tick, sibling: TaskRow, n: int | None) -> TaskRow | None:
-    if n is None:
-        return None
-    ref = TaskRef(sibling.run, n)
-    loaded = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
-    return loaded and tick.tasks.get_current(loaded)
-
-
 def check_environment(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task has the environment that it needs. If not, make it wait, or fail it."""
     if (builder := load_environment_task(tick, row)) is None:
         return True
-    helper = _load_task(tick, builder, builder.wait_state.helper)
+    helper = load_task(tick, builder.run, builder.wait_state.helper)
     latest = builder if helper is None or helper.state is TaskState.SKIPPED else helper  # A rerun skips a failed one.
     waiting, message = f"{builder.name} is building its environment", None
     if latest.state is TaskState.SUCCEEDED:
@@ -117,7 +108,7 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     tries = row.tries - count_memory_retries(tick, row)
     if builder is None or builder.state is not TaskState.SUCCEEDED or tries > row.policy.retries.count:
         return False
-    helper = _load_task(tick, builder, builder.wait_state.helper)
+    helper = load_task(tick, builder.run, builder.wait_state.helper)
     if can_add_helpers(tick, row.run) and (helper is None or helper.state in FINAL_TASK_STATES):
         policy = builder.policy.model_copy(update={"is_finally": False, "survives_cancel": builder.policy.is_teardown})
         spec, key = _build_spec(builder, is_pinned=True), builder.scheduling_key.planned

@@ -27,6 +27,7 @@ from warrener.core.task_kinds import INPUTS_SUFFIX, MERGE_SUFFIX, RECREATE_SUFFI
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
+from warrener.events.result_cache import ResultUse
 from warrener.events.topics import format_task_key
 from warrener.files.manifest import NO_TASK
 from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, MAX_QUERIES, InputDigests, parse_task_files
@@ -77,12 +78,12 @@ def set_files(tick: Tick, row: TaskRow, files: str | None) -> None:
         tick.runs.mark_dirty(run)
 
 
-def update_cache_entry(tick: Tick, row: TaskRow) -> None:
-    """Tell the event processor that a succeeded task uses its cache entry, and which files that now has."""
+def _update_cache_entry(tick: Tick, row: TaskRow) -> None:
+    """Tell the event processor which files a succeeded task's cache entry now has."""
     state = row.wait_state
-    if ticket := state.cache_hit.ticket if state.cache_hit else state.leader_ticket:
-        body = dump_json({"ticket": ticket, "files": row.files})
-        tick.add_inbox_item(EventProcessorInboxType.RESULT_USED, format_task_key(row.ref), body)
+    if state.cache_key and (ticket := state.cache_hit.ticket if state.cache_hit else state.leader_ticket):
+        use = ResultUse(row.run, row.project, state.cache_key, ticket, row.files)
+        tick.add_inbox_item(EventProcessorInboxType.RESULT_USED, format_task_key(row.ref), dump_json(use))
 
 
 def check_upstream_files(tick: Tick, row: TaskRow) -> bool:
@@ -402,6 +403,6 @@ def _apply_recreation(tick: Tick, helper: TaskRow) -> None:
     producer.message = f"it ran again as {helper.name}, because {helper.cache_miss}"
     if _get_output_digest(helper) == _get_output_digest(producer):
         producer.files = helper.files  # The contents may be in another store now, and the old manifest may be gone.
-        update_cache_entry(tick, producer)
+        _update_cache_entry(tick, producer)
         if (map_task := load_task(tick, producer.run, producer.parent)) and map_task.wait_state.merged_outputs:
             tick.update_wait_state(map_task, merged_outputs=None)

@@ -29,11 +29,7 @@ def is_helper(row: TaskRow) -> bool:
 
 def load_tasks(tick: Tick, run: RunId, numbers: Iterable[int]) -> list[TaskRow]:
     """Return the current rows of those of some tasks that exist."""
-    refs = [TaskRef(run, n) for n in numbers]
-    unknown = [ref for ref in refs if tick.tasks.get_changed(ref) is None]
-    stored = tick.tx.tasks.load(unknown) if unknown else {}
-    rows = (tick.tasks.get_changed(ref) or stored.get(ref) for ref in refs)
-    return [tick.tasks.get_current(row) for row in rows if row is not None]
+    return [*tick.tasks.load([TaskRef(run, n) for n in numbers]).values()]
 
 
 def load_task(tick: Tick, run: RunId, n: int | None) -> TaskRow | None:

@@ -121,7 +121,7 @@ def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
 
 def _build_hit(earlier: TaskRow) -> CacheHit:
     producer = {"run": earlier.run, "n": earlier.n, "attempt": earlier.attempt}
-    hit = earlier.wait_state.cache_hit or CacheHit("", producer, get_result_ticket(earlier), "hits", "")
+    hit = earlier.wait_state.cache_hit or CacheHit("", producer, get_result_ticket(earlier), "")
     return replace(hit, output=earlier.output or "null", files=earlier.files, message=f"reused from run {earlier.run}")
 
 

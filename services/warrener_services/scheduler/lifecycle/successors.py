@@ -57,8 +57,9 @@ from warrener_services.scheduler.lifecycle.maps import (
     record_item_end,
 )
 from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
+from warrener_services.scheduler.lifecycle.result_cache import check_cache
 from warrener_services.scheduler.lifecycle.temporary_outputs import delete_temporary_outputs
-from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, check_cache, is_blocked
+from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, is_blocked
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
@@ -370,7 +371,11 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     """
     inherit_awaited_values(tick, row)
     unresolved_spec = parse_unresolved_spec(row)
-    results = tick.get_upstream_results(row.run, unresolved_spec)
+    data = unresolved_spec.get("data", ())
+    # The cache lookup, which comes next, renders the spec and reports its errors.
+    is_rendered_later = "cache" in data and not row.policy.has_start_gate
+    needs_results = not is_rendered_later or "awaits" in data or unresolved_spec.keys() & {"when", "for_each"}
+    results = tick.get_upstream_results(row.run, unresolved_spec) if needs_results else {}
     if not evaluate_when(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget()):
         tick.transition(
             row,
@@ -388,8 +393,8 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         return False
     if unresolved_spec.get("attempt") and TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec:
         return True  # The spec is built when it is dispatched, and has no template whose errors could be found now.
-    if "cache" in unresolved_spec.get("data", ()) and not row.policy.has_start_gate:
-        return True  # The cache lookup, which comes next, renders the spec and reports its errors.
+    if is_rendered_later:
+        return True
     spec = serialize_spec(
         row,
         resolve_spec(

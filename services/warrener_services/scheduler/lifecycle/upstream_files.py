@@ -7,12 +7,12 @@ helper task first merges them into one manifest, a page at a time. That of a lar
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
@@ -25,6 +25,8 @@ from warrener_services.scheduler.tick.tick import Tick
 MAX_UNMERGED_ITEMS = 32
 """The number of items up to which a map's readers get the manifests of the single items."""
 _PAGE_SIZE = MAX_LAYERS - 1
+_READ_AHEAD = 20
+"""The items of a map tend to start together, and in order."""
 
 
 class PendingMerge(NamedTuple):
@@ -63,7 +65,7 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
         ancestors, items = tick.tasks.ancestors[parent], _load_maps(tick, row.run, [task.parent]).get(task.parent)
         index = -1 if items is None else task.n - items.first
     followed = [found for found in ancestors.layers if not isinstance(found, Layer) and 0 <= index < found[0].created]
-    manifests = _load_manifests(tick, row.run, [items.first + index for items, _ in followed])
+    manifests = _load_manifests(tick, row.run, [items.first + index for items, _ in followed], _READ_AHEAD)
     layers = [
         found if isinstance(found, Layer) else Layer(n, manifests[n], found[1])
         for found in ancestors.layers
@@ -118,7 +120,7 @@ def _list_stored_items(tick: Tick, run: RunId, graph: DependencyGraph, numbers: 
                 TaskRef(run, items.first), graph.readers[n]
             )
         readers.append(graph.reader_numbers[items.first])
-    manifests = _load_manifests(tick, run, filter(None, readers)) if readers else {}
+    manifests = _load_manifests(tick, run, [*filter(None, readers)]) if readers else {}
     return [Layer(*reader) for reader in sorted(manifests.items())]
 
 
@@ -149,13 +151,9 @@ def _load_maps(tick: Tick, run: RunId, numbers: Iterable[int]) -> dict[int, MapT
     return {ref.n: row for ref, row in rows.items() if row is not None and row.size}
 
 
-def _load_manifests(tick: Tick, run: RunId, numbers: Iterable[int]) -> Mapping[int, str]:
+def _load_manifests(tick: Tick, run: RunId, numbers: Collection[int], read_ahead: int = 0) -> Mapping[int, str]:
     """Return the manifests of those of some tasks that have succeeded with outputs."""
-    changed = {n: tick.tasks.get_changed(TaskRef(run, n)) for n in numbers}
-    texts = tick.tx.tasks.get_files(run, [n for n, row in changed.items() if row is None])
-    texts |= {
-        n: row.files for n, row in changed.items() if row is not None and row.files and row.state is TaskState.SUCCEEDED
-    }
+    texts = tick.tasks.get_files(run, numbers, read_ahead)
     return {n: manifest for n, text in texts.items() if (manifest := parse_task_files(text).outputs)}
 
 

@@ -9,11 +9,10 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, TaskTransition
-from warrener.core.timezones import SECOND
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -24,17 +23,13 @@ from warrener.events.cache_keys import (
     render_cached_spec,
 )
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
-from warrener.events.wait_conditions import CacheCondition, Condition, dump_conditions
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
+from warrener.events.wait_conditions import Condition, dump_conditions
 from warrener.scheduling.wait_state import CHECKING_CACHE, INITIAL_WAIT_STATE, LastAwaitRecord
 from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     build_context,
-    has_fast_inputs,
-    parse_unresolved_spec,
 )
 from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
-from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_DEFER_TOKENS = 20
@@ -173,67 +168,6 @@ def _has_data_field(row: TaskRow, name: str) -> bool:
     return f'"{name}"' in row.spec and name in row.parse_spec().get("data", ())
 
 
-def check_cache(tick: Tick, row: TaskRow) -> bool:
-    """Start a result cache lookup for a task that needs one, and return whether the task should be dispatched now.
-
-    If not, the task is waiting for the lookup, or has failed because its cache key cannot be computed.
-    """
-    state = row.wait_state
-    if not row.policy.uses_events or state.leader_ticket or state.is_uncacheable:
-        return True
-    unresolved_spec = parse_unresolved_spec(row) if '"cache"' in row.spec else {}
-    if (cache := unresolved_spec.get("data", {}).get("cache")) is None:
-        return True
-    try:
-        body, key = _compute_cache_key(tick, row, unresolved_spec)
-    except TaskFailedError as error:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
-        return False
-    if key is None:
-        request_input_digests(tick, row, body, is_fast=has_fast_inputs(row))
-        return False
-    condition = CacheCondition(
-        key=key.digest,
-        task_id=key.task_id,
-        parts=key.parts,
-        force=is_forced(tick, row),
-        ttl=cache["ttl"] * SECOND if "ttl" in cache else None,
-        workflow=row.workflow,
-        task=row.name,
-        queue_digest=_compute_queue_digest(tick, row, body),
-        project_outputs=state.project_outputs,
-    )
-    if state.released_ticket is not None:
-        condition.counted, condition.handovers = "waited", state.handovers
-    tick.update_wait_state(
-        row,
-        cache_key=key.digest,
-        first_lookup_at=state.first_lookup_at or tick.now,
-        released_ticket=None,
-    )
-    start_wait(tick, row, DeferredWaitType.CACHE, [condition], ticket=state.released_ticket)
-    return False
-
-
-def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) -> str:
-    """Return a digest of everything that can block a ready task. Tasks with equal digests are blocked equally."""
-    if any(use.keep != KEEP_FOR_ATTEMPT for use in row.limits):
-        # The task may already hold the limit that others are waiting for, so it is unlike any other.
-        return format_task_key(row.ref)
-    run, policy = list_run_ancestry(tick, row.run)[0], row.policy
-    placement = policy.model_dump_json(include={"task_class", "requires", "spread", "together"})
-    constraints = [
-        row.task_queue,
-        row.limits,
-        row.site,
-        row.slots,
-        body.get("resources"),
-        body.get("target_options"),
-        placement,
-    ]
-    return compute_short_digest(dump_json([*constraints, row.workflow, run.owner, run.location]))
-
-
 def is_forced(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task must run even if its result is cached, because of `force` or a rerun."""
     flags = row.flags if row.parent is None else row.flags | _load_task(tick, TaskRef(row.run, row.parent)).flags
@@ -241,10 +175,10 @@ def is_forced(tick: Tick, row: TaskRow) -> bool:
 
 
 def _load_task(tick: Tick, ref: TaskRef) -> TaskRow:
-    return tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
+    return tick.tasks.load([ref])[ref]
 
 
-def _compute_cache_key(
+def compute_task_key(
     tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]
 ) -> tuple[dict[str, Json], CacheKey | None]:
     """Return the rendered spec of a cached task, and its cache key, or None if its inputs must be hashed first.
@@ -343,7 +277,7 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
     if not unresolved_spec["task_numbers"]:
         return True
     try:
-        _, key = _compute_cache_key(tick, row, unresolved_spec)
+        _, key = compute_task_key(tick, row, unresolved_spec)
     except TaskFailedError:
         return False
     return key is not None and key.digest == row.wait_state.cache_key

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import (
     TaskFlag,
+    TaskState,
     TaskTransition,
     apply_transition,
     can_transition,
@@ -47,6 +48,8 @@ class TickTasks:
         """The tickets for the results of the dependencies that tasks of linked runs have compared in this tick."""
         self.await_tickets: dict[tuple[RunId, LastAwaitRecord], str] = {}
         """The tickets of the waits for `awaits` conditions that began in this tick. Equal waits share a ticket."""
+        self._loaded: dict[TaskRef, TaskRow] = {}
+        self._files: dict[RunId, dict[int, str]] = {}
         self._propagated = self._counted = 0  # Positions in `finished`.
         self._runs_with_new_tasks: set[RunId] = set()  # The runs that already had tasks and got more in this tick.
 
@@ -58,6 +61,25 @@ class TickTasks:
         """Return a task if this tick has created or changed it, otherwise None."""
         change = self.changed.get(ref)
         return change.row if change is not None else self.new.get(ref)
+
+    def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]:
+        """Return the current rows of those of some tasks that exist. Each is read only once in a tick."""
+        if unknown := [ref for ref in refs if ref not in self._loaded and self.get_changed(ref) is None]:
+            self._loaded |= self._tx.tasks.load(unknown)
+        rows = (self.get_changed(ref) or self._loaded.get(ref) for ref in refs)
+        return {row.ref: self.get_current(row) for row in rows if row is not None}
+
+    def get_files(self, run: RunId, numbers: Collection[int], read_ahead: int = 0) -> dict[int, str]:
+        """Return the `files` of those of some tasks that have succeeded. Also read those of the following tasks."""
+        stored = self._files.setdefault(run, {})
+        changed = {n: row for n in numbers if (row := self.get_changed(TaskRef(run, n))) is not None}
+        if unknown := [
+            m for n in numbers if n not in changed and n not in stored for m in range(n, n + read_ahead + 1)
+        ]:
+            stored |= dict.fromkeys(unknown, "") | self._tx.tasks.get_files(run, unknown)
+        texts = {n: stored[n] for n in numbers if n not in changed}
+        texts |= {n: row.files or "" for n, row in changed.items() if row.state is TaskState.SUCCEEDED}
+        return {n: text for n, text in texts.items() if text}
 
     def list_changed_in_run(self, run: RunId) -> list[TaskRow]:
         """Return the tasks of a run that this tick has created or changed."""

@@ -38,7 +38,7 @@ The time starts at the minimum, and doubles each time that this task has itself 
 
 
 def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition) -> WaitConditionResult:
-    """Return a task's cached result, or make the task wait for another that computes it, or let it compute it."""
+    """Make a task wait for another that computes its result, or let it compute that, or have it look it up again."""
     journal, key, counted = check_context.journal, condition.key, condition.progress.counted or condition.counted
     result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
     if result is not None and result.output is None:
@@ -58,15 +58,7 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
     )
     if result is not None and reason is None:
         _count_lookup(check_context, wait, condition, counted or "hits")
-        producer = {"run": result.run, "n": result.n, "attempt": result.attempt}
-        hit = {
-            "output": result.output,
-            "producer": producer,
-            "files": result.files,
-            "ticket": result.ticket,
-            "counted": condition.progress.counted,
-        }
-        return WaitConditionResult(TaskWakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit)
+        return WaitConditionResult(TaskWakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}")
     result = ResultCacheEntryRow(
         key,
         wait.project,
