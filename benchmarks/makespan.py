@@ -46,7 +46,7 @@ def _scale_execution(file: str, execution: RecordedExecution, slots: int, bound:
     seconds = [task_s * scale for task_s in duration_s]
     return Replay(
         file,
-        build_replay_workflow(execution, time_scale=scale).definition(),
+        build_replay_workflow(execution, time_scale=scale),
         len(needs),
         compute_lower_bound_s(needs, seconds, slots),
         simulate_list_scheduling_s(needs, seconds, slots),

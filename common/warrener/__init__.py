@@ -5,7 +5,6 @@ This package exports the public Python API:
     from warrener import task, workflow     # write workflows as Python functions, with `shell` and `branch`
     from warrener import Client             # submit workflows and monitor their runs
     from warrener import Worker             # register functions for `call` tasks
-    from warrener import WorkflowBuilder    # generate workflow definitions from a program
 
 The public exceptions, such as `InvalidWorkflowError`, are exported too. Each name is imported lazily, on first use.
 """
@@ -19,7 +18,6 @@ if TYPE_CHECKING:
     from warrener.api.runs import RunRequest
     from warrener.client.async_client import AsyncClient
     from warrener.client.sync_client import Client
-    from warrener.client.workflow_builder import WorkflowBuilder
     from warrener.core.errors import (
         ClientClosedError,
         ConflictError,
@@ -64,7 +62,6 @@ __all__ = [
     "UnavailableError",
     "WarrenerError",
     "Worker",
-    "WorkflowBuilder",
     "branch",
     "last_progress",
     "progress",
@@ -78,7 +75,6 @@ _EXPORT_MODULES = {
     "Client": "warrener.client.sync_client",
     "RunRequest": "warrener.api.runs",
     "Worker": "warrener.worker.functions.worker",
-    "WorkflowBuilder": "warrener.client.workflow_builder",
     **dict.fromkeys(("branch", "shell", "task", "workflow"), "warrener.sdk.decorators"),
     **dict.fromkeys(("Dataset", "File"), "warrener.sdk.options"),
     **dict.fromkeys(("last_progress", "progress"), "warrener.sdk.progress"),

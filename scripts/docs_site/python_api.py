@@ -16,7 +16,6 @@ _SECTIONS = {
     ),
     "Clients": ("Client", "client.sync_client.Run", "RunRequest", "AsyncClient"),
     "Workers": ("Worker",),
-    "Generating workflows": ("WorkflowBuilder", "client.workflow_builder.BuilderTask"),
 }  # fmt: skip
 """The names of each section, relative to `warrener`. Those with a dot are types that exported names use."""
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.run_files import get_run_dir, read_directory
 from tests.support.terminal import Terminal
-from warrener import Client, WorkflowBuilder
+from warrener import Client
 
 pytestmark = pytest.mark.slow
 
@@ -65,14 +65,13 @@ def test_run_follows_branches_maps_and_failure_handlers(terminal: Terminal, clie
 
 
 def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -> None:
-    wf = WorkflowBuilder("steered")
     directory = terminal.directory
-    first = wf.task(
-        "first", shell=f"cd {directory}; touch started; until test -e go; do sleep 0.1; done; echo 1 >> ran"
-    )
-    second = wf.task("second", needs=[first], shell="test -e fixed")
-    wf.task("third", needs=[second], argv=["true"])
-    run = client.submit(wf)
+    tasks = {
+        "first": {"shell": f"cd {directory}; touch started; until test -e go; do sleep 0.1; done; echo 1 >> ran"},
+        "second": {"needs": ["first"], "shell": "test -e fixed"},
+        "third": {"needs": ["second"], "argv": ["true"]},
+    }
+    run = client.submit({"workflow": "steered", "tasks": tasks})
     assert "is paused" in terminal.check_output("pause", run.id, "--reason", "lunch")
     while not (directory / "started").exists():
         assert client.get_status(run.id, wait_s=5).state == "running"
@@ -117,11 +116,12 @@ def test_edited_workflow_and_new_parameter_start_linked_runs(terminal: Terminal,
 
 
 def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, client: Client) -> None:
-    wf = WorkflowBuilder("asking")
-    make_request = wf.task("ask", approve={"fields": {"limit": {"type": "integer", "min": 1}}})
-    wf.task("use", shell='test "$N" = 3 && touch used', env={"N": make_request.output["limit"]})
-    wf.finally_(wf.task("tidy", argv=["rm", "used"]))
-    run = client.submit(wf)
+    tasks = {
+        "ask": {"approve": {"fields": {"limit": {"type": "integer", "min": 1}}}},
+        "use": {"shell": 'test "$N" = 3 && touch used', "env": {"N": "{{ tasks.ask.output.limit }}"}},
+        "tidy": {"argv": ["rm", "used"]},
+    }
+    run = client.submit({"workflow": "asking", "finally": ["tidy"], "tasks": tasks})
     while "deferred" not in {task.state for task in client.get_status(run.id).tasks}:
         client.get_status(run.id, wait_s=1, etag="")
     assert f"warrener tasks approve {run.id}/ask -a limit=…" in terminal.check_output("why", f"{run.id}/ask")
@@ -141,21 +141,17 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
             21) exit 85 ;;
         esac
     """
-    wf = WorkflowBuilder("saving")
-    wf.task("solve", timeout=1, shell=solve, checkpoint={"exit": 85, "stop_grace_period": 20})
-    run = client.submit(wf)
+    job = {"timeout": 1, "shell": solve, "checkpoint": {"exit": 85, "stop_grace_period": 20}}
+    run = client.submit({"workflow": "saving", "tasks": {"solve": job}})
     assert run.wait(60).state == "succeeded"
     task = client.get_task(run.id, "solve")
     assert (task.attempt, [attempt.transition for attempt in task.attempts]) == (3, ["repeat", "repeat"])
 
 
 def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:
-    wf = WorkflowBuilder("listed")
     (source := terminal.directory / "source").write_text("".join(f"photo-{n}.png\n" for n in range(1, 30_001)))
-    names = wf.task("list", shell=f"cp {source} names")
-    each = {"lines": "names", "made_by": names, "batch": 15_000}
-    wf.task("each", for_each=each, argv=["touch", wf.item[0]])
-    run = client.submit(wf)
+    each = {"for_each": {"lines": "names", "made_by": "list", "batch": 15_000}, "argv": ["touch", "{{ item[0] }}"]}
+    run = client.submit({"workflow": "listed", "tasks": {"list": {"shell": f"cp {source} names"}, "each": each}})
     assert run.wait(60).state == "succeeded"
     assert "2/2 done" in terminal.check_output("status", run.id)
     assert [file.name for file in client.list_files(run.id)] == ["names", "photo-1.png", "photo-15001.png"]

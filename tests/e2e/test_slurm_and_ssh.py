@@ -13,7 +13,8 @@ from tests.support.servers.sshd import SshServer
 from tests.support.ssh import get_shared_sshd
 from tests.support.terminal import Terminal, wait_until_ready
 from tests.support.waiting import wait_until_sync
-from warrener import Client, InvalidWorkflowError, WorkflowBuilder
+from warrener import Client, InvalidWorkflowError
+from warrener.workflows.loader import load_workflow
 
 MEAN = """\
 workflow: mean
@@ -150,7 +151,7 @@ def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal
     (terminal.directory / "words").write_text("b\nc\na\n")
     (terminal.directory / "samples.txt").write_text("1\n2\n6\n")
     with terminal.run_up(), Client(f"unix:{terminal.directory}/state/gateway.sock") as client:
-        experiment = client.submit(WorkflowBuilder.from_yaml(terminal.directory / "mean.yaml"))
+        experiment = client.submit(terminal.directory / "mean.yaml")
         run = terminal.submit("files.yaml").split()[0]
         experiment.result(timeout=90)
         assert (terminal.directory / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
@@ -183,7 +184,7 @@ def test_workflow_gives_same_result_across_sites_without_shared_directory(
             )  # fmt: skip
         fleet.wait_until("gateway", (fleet.state / "gateway.sock").exists)
         with Client(f"unix:{fleet.state}/gateway.sock") as client:
-            run = client.submit(WorkflowBuilder.from_yaml(text))
+            run = client.submit(load_workflow(text).definition)
             run.result(timeout=90)
         assert describe_files(tmp_path / "published") == EXPECTED_FILES
         assert all(any((tmp_path / site / "store").iterdir()) for site in ("west", "login"))

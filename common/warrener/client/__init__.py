@@ -6,7 +6,6 @@
     connection.py               sends and retries requests
     transport.py                HTTP over connections that are kept open
     async_connection.py         the same two for asyncio
-    workflow_builder.py         `WorkflowBuilder`, for programs that generate workflow definitions
     workflow_files.py           loads a workflow from a YAML or Python file
     embedded.py                 `connect`, which starts an embedded server if there is no other
     local_server.py             a client's session with a server on this host

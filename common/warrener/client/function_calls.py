@@ -8,11 +8,13 @@ restart of the gateway, and its idempotency key prevents a duplicate run.
 from __future__ import annotations
 
 import asyncio
+import json
 import secrets
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from itertools import islice
 from typing import Any
 
@@ -20,7 +22,6 @@ from warrener.api.runs import MAX_BULK_RUNS, RunRequest, RunResult, SubmittedRun
 from warrener.client import requests, responses
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
-from warrener.client.workflow_builder import WorkflowBuilder
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
 from warrener.core.ids import sanitize_name
 from warrener.core.json_utils import Json
@@ -50,9 +51,12 @@ class RemoteFunction:
     @classmethod
     def create(cls, name: str, *, once: bool = False, task: Mapping[str, Any] | None = None) -> RemoteFunction:
         """Build the workflow for a function. `task` holds additional task fields, such as `retries` and `timeout`."""
-        workflow = WorkflowBuilder(_derive_workflow_name(name), params={"args": {"type": "object"}})
-        call = {"function": name, "args": workflow.params["args"]} | ({"once": once} if once else {})
-        workflow.task(name.rpartition(".")[2].strip("_") or "call", call=call, **(task or {}))
+        call = {"function": name, "args": "{{ params.args }}"} | ({"once": once} if once else {})
+        text = json.dumps(
+            {key: value for key, value in (task or {}).items() if value is not None}, default=timedelta.total_seconds
+        )
+        tasks = {name.rpartition(".")[2].strip("_") or "call": {"call": call, **json.loads(text)}}
+        workflow = {"workflow": _derive_workflow_name(name), "params": {"args": {"type": "object"}}, "tasks": tasks}
         return cls(name, requests.serialize_definition(workflow))
 
     def zip_arguments(self, arguments: Mapping[str, Iterable[Json]], in_flight: int) -> Iterator[Arguments]:

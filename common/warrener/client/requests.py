@@ -24,10 +24,9 @@ from warrener.core.users import contains_token
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunRequest
-    from warrener.client.workflow_builder import WorkflowBuilder
     from warrener.sdk.decorators import WorkflowFunction
 
-    WorkflowSource = WorkflowFunction[..., Any] | WorkflowBuilder | Mapping[str, Json] | Path | str
+    WorkflowSource = WorkflowFunction[..., Any] | Mapping[str, Json] | Path | str
 
 
 TIMEOUT_S = 30.0
@@ -111,7 +110,7 @@ def is_python_workflow(workflow: object) -> bool:
 
 
 def load_definition(workflow: WorkflowSource) -> dict[str, Json]:
-    """Return a workflow's definition as a dict, given a `WorkflowBuilder`, a mapping or the path of a YAML file.
+    """Return a workflow's definition as a dict, given a mapping or the path of a YAML file.
 
     Raises:
         InvalidWorkflowError: If the workflow is invalid or has an unsupported type.
@@ -124,14 +123,9 @@ def load_definition(workflow: WorkflowSource) -> dict[str, Json]:
         from warrener.workflows.loader import load_workflow
 
         return load_workflow(Path(workflow)).definition
-    build = getattr(workflow, "definition", None)
-    if build is None:
-        type_name = type(workflow).__name__
-        raise InvalidWorkflowError(
-            [f"expected a @workflow function, a WorkflowBuilder, a mapping, or a path, got a {type_name}"]
-        )
-    definition: dict[str, Json] = build()
-    return definition
+    raise InvalidWorkflowError(
+        [f"expected a @workflow function, a mapping, or a path, got a {type(workflow).__name__}"]
+    )
 
 
 def build_submission(

@@ -181,7 +181,7 @@ def _require_submittable(result: ImportResult, file: str) -> None:
 
 def _write_result(result: ImportResult, file: str, output: Path | None) -> None:
     """Write the workflow to stdout or a file, and print a summary."""
-    from warrener.client.workflow_builder import dump_yaml
+    from warrener.workflows.yaml_writer import dump_yaml
     from warrener_plugins.importers.base import LineImportStatus
 
     lossy = [item for item in result.report if item.status in (LineImportStatus.PARTIAL, LineImportStatus.UNSUPPORTED)]

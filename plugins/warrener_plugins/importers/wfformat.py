@@ -17,7 +17,6 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from warrener.client.workflow_builder import WorkflowBuilder
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.ids import sanitize_name
 from warrener.core.validation_messages import (
@@ -201,8 +200,8 @@ def _describe_cycle(execution: RecordedExecution) -> str:
 
 def build_replay_workflow(
     execution: RecordedExecution, *, time_scale: float = 1.0, real: bool = False, name: str | None = None
-) -> WorkflowBuilder:
-    """Build a workflow that replays an execution. Recorded names are kept where they are valid.
+) -> dict[str, Any]:
+    """Return the definition of a workflow that replays an execution. Recorded names are kept where they are valid.
 
     Args:
         execution: The recorded execution.
@@ -212,17 +211,15 @@ def build_replay_workflow(
     """
     names = build_task_names(task.id for task in execution.tasks)
     scaled = "" if time_scale == 1 else f", with run times multiplied by {time_scale:g}"
-    workflow = WorkflowBuilder(
-        name or sanitize_name(execution.name, "replay"),
-        description=f"A replay of {format_name(execution.name)}{scaled}",
-    )
+    tasks = {}
     for task in execution.tasks:
         seconds = round(task.duration_s * time_scale, 6)
         spec = {"argv": ["sleep", f"{seconds:f}"]} if real else _build_wait_call(seconds)
         needs = [names[need] for need in task.needs]
-        description = None if names[task.id] == task.id else task.id
-        workflow.task(names[task.id], needs=needs, expected_duration=seconds, description=description, **spec)
-    return workflow
+        fields = {"description": task.id} if names[task.id] != task.id else {}
+        tasks[names[task.id]] = fields | ({"needs": needs} if needs else {}) | {"expected_duration": seconds, **spec}
+    description = f"A replay of {format_name(execution.name)}{scaled}"
+    return {"workflow": name or sanitize_name(execution.name, "replay"), "description": description, "tasks": tasks}
 
 
 def _build_wait_call(seconds: float) -> dict[str, Any]:
@@ -256,7 +253,7 @@ class WfFormatImporter(Importer):
         workflow = build_replay_workflow(execution, time_scale=time_scale, real=request.real, name=request.name)
         note = "Its tasks need a worker for the replay app: warrener up --app warrener.replay --slots 32"
         return _ReplayImportResult(
-            workflow.definition(),
+            workflow,
             ImportReport(),
             {"tasks": len(execution.tasks)},
             note="" if request.real else note,

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from warrener.client.workflow_builder import dump_yaml
 from warrener.core.errors import InvalidRequestError
 from warrener.workflows.loader import load_workflow
+from warrener.workflows.yaml_writer import dump_yaml
 from warrener_plugins.importers.base import IMPORTERS, Importer, ImportRequest, LineImportStatus
 
 

@@ -284,7 +284,7 @@ def test_overload_retries_stop_at_timeout() -> None:
 
 @pytest.mark.parametrize("given", [None, b"workflow: w", 3])
 def test_wrong_workflow_type_is_rejected_with_expected_types(given: object) -> None:
-    with pytest.raises(InvalidWorkflowError, match="expected a @workflow function, a WorkflowBuilder, a mapping"):
+    with pytest.raises(InvalidWorkflowError, match="expected a @workflow function, a mapping"):
         requests.load_definition(given)  # type: ignore[arg-type]
 
 

@@ -18,7 +18,6 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.external_job_harness import ExternalJobHarness, read_doc_example
 from tests.support.scheduler_harness import FakeWorker, call, run_sync
-from warrener import WorkflowBuilder
 from warrener.core.errors import InvalidWorkflowError
 from warrener.external import registry
 from warrener.external.registry import get_adapter
@@ -127,11 +126,6 @@ def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
 def test_invalid_external_task_is_rejected_with_location(task: Any, description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=re.escape(f"tasks.b{description}")):
         parsed(a=SPOOL, b=task, **{"a-as-json": call()})
-
-
-def test_python_builder_preserves_external_job_and_data_fields() -> None:
-    fields = {**SPOOL, "defer": {"every": 5}, "cache": True, "produces": "x", "awaits": {"event": "go"}}
-    assert WorkflowBuilder("w").task("a", **fields).to_dict() == fields
 
 
 def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_path: Path) -> None:

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, finish_call, submit_run
-from warrener import WorkflowBuilder
 
 
 def test_task_named_after_a_float_runs_and_can_be_referenced(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    workflow = WorkflowBuilder("sweep")
-    train = workflow.task("lr-0.1", call={"function": "demo.train"})
-    workflow.task("report", call={"function": "demo.report", "args": {"loss": train.output}})
-    submit_run(harness, workflow.definition()["tasks"])
+    report = {"function": "demo.report", "args": {"loss": "{{ tasks['lr-0.1'].output }}"}}
+    submit_run(harness, {"lr-0.1": {"call": {"function": "demo.train"}}, "report": {"call": report}})
 
     finish_call(harness, call_worker, "lr-0.1", output=0.25)
 

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
-from warrener import WorkflowBuilder
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
@@ -17,7 +16,6 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 
 CLEAN = {"params": {"file": {"type": "string"}}, "tasks": {"wash": call(args={"it": "{{ params.file }}"})}}
@@ -283,15 +281,6 @@ def test_too_deeply_nested_workflows_are_rejected() -> None:
     deep = {f"w{n}": {"tasks": {"t": {"workflow": f"w{n + 1}"} if n < 25 else call()}} for n in range(26)}
     with pytest.raises(InvalidWorkflowError, match="more than 20 levels deep"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"workflow": "w0"}}, "workflows": deep})
-
-
-def test_python_workflow_can_run_sub_workflow() -> None:
-    inner = WorkflowBuilder("inner", params={"x": 1})
-    inner.call("a.b", it=inner.params["x"])
-    outer = WorkflowBuilder("outer")
-    outer.task("run", workflow=inner, params={"x": 2})
-    assert load_workflow(outer.to_yaml()).digest == outer.parse().digest
-    assert outer.parse().children["inner"].task_names == ("b",)
 
 
 @pytest.mark.expensive
