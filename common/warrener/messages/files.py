@@ -88,6 +88,8 @@ class InputQuery(MessageModel):
     """Asks only for a `change` since this Unix time, at which the task ended or, if it is running, was dispatched."""
     recorded: TaskFiles | None = None
     """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
+    is_linked: bool = False
+    """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
 
 
 class InputDigests(MessageModel):

@@ -220,6 +220,12 @@ class JobFiles:
     async def _answer(self, batch: _Batch, query: InputQuery, report_wait: WaitReporter) -> InputDigests:
         if query.time_s is None:
             return (await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)).digests
+        if query.is_linked and query.recorded is not None:
+            now = await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)
+            change = await self._find_change(batch, query, query.time_s, now)
+            is_hidden = change and now.digests.digest == query.recorded.input_digest  # The file is not an input.
+            digest = _hash(change) if is_hidden else now.digests.digest if change else query.recorded.input_digest
+            return now.digests.model_copy(update={"digest": digest})
         try:
             change = await self._find_change(batch, query, query.time_s)
         except TaskFailedError as error:  # A source is missing or no longer allowed, so a new run would fail too.
@@ -228,8 +234,8 @@ class JobFiles:
             change = str(error)
         return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
 
-    async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float) -> str:
-        """Say how the inputs of a task have changed, given the same upstream outputs, or return nothing."""
+    async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float, now: _Resolved | None = None) -> str:
+        """Say how the inputs of a task have changed, if so. Without `now`, it gets the same upstream outputs."""
         if (recorded := query.recorded) is not None and (sources := list_sources(query.job)):
             list_remote = partial(list_remote_glob_items, site=self.stores.site, wait_for_host=False)
             digest = await hash_sources(query.job, batch.reader, self._url_inputs.get_transfer, list_remote)
@@ -243,14 +249,18 @@ class JobFiles:
             return await run_in_thread(changes.find_newer_source, self.access, upload)
         manifests = await batch.files.load_manifests([recorded.inputs] if recorded.inputs else [], are_inputs=True)
         if recorded.inputs and not manifests:
-            return "the list of its inputs is no longer stored"
+            return (
+                ""
+                if now and now.digests.digest == recorded.input_digest
+                else "the list of its inputs is no longer stored"
+            )
         entries = [*manifests.get(recorded.inputs, ())]
         read = [entry for entry in entries if entry.is_observed]
         if read and (change := await run_in_thread(changes.find_edited_read, read, batch.reader)):
             return change
         before = changes.by_name(entry for entry in entries if not entry.is_observed)
         upstream = Manifest(entry._replace(path=name) for name, entry in before.items() if entry.task != NO_TASK)
-        now = await self._resolve(batch, spec, query, lambda _: None, upstream)
+        now = now or await self._resolve(batch, spec, query, lambda _: None, upstream)
         old, new = await run_in_thread(changes.compare, before, changes.by_name(now.inputs.entries), now.parts)
         if _hash(sorted(new.items())) == recorded.input_digest:
             return ""

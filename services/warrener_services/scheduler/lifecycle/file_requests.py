@@ -162,12 +162,24 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
 # ── The digests of inputs ───────────────────────────────────────────────────────────────────────────────────
 
 
-def request_input_digests(tick: Tick, row: TaskRow, job: Mapping[str, Json], *, is_fast: bool) -> None:
-    """Defer a cached job until a worker has examined its inputs. `send_input_queries` must follow in this tick."""
+def request_input_digests(
+    tick: Tick, row: TaskRow, job: Mapping[str, Json], *, is_fast: bool, earlier: TaskRow | None = None
+) -> None:
+    """Defer a cached job until a worker has examined its inputs. `send_input_queries` must follow in this tick.
+
+    `earlier` is the same job in the run that this one continues. What that has written itself is not a change.
+    """
     if not can_add_helpers(tick, row.run):
         _postpone(tick, row, None)
         return
-    query = dump_json({"n": row.n, "job": job, "layers": list_layers(tick, row)[0], "is_fast": is_fast})
+    fields = {"n": row.n, "job": job, "layers": list_layers(tick, row)[0], "is_fast": is_fast}
+    if earlier is not None and earlier.finished_at is not None and row.kind == TaskKind.JOB:
+        fields |= {
+            "recorded": parse_task_files(earlier.files),
+            "time_s": earlier.finished_at.timestamp(),
+            "is_linked": True,
+        }
+    query = dump_json(fields)
     placement = row.task_queue, row.site, row.priority, build_file_helper_policy(row.policy)
     group = (row.run, placement, job.get("code"), job.get("resources", {}).get("gpus"))
     tick.tasks.input_queries[row.ref] = row, group, query

@@ -58,7 +58,7 @@ def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
         if row.wait_state.input_digest is not None or not parse_task_files(earlier.files).input_digest:
             succeed_from_cache(tick, row, _build_hit(earlier))
         elif check_upstream_files(tick, row):
-            request_input_digests(tick, row, body, is_fast=has_fast_inputs(row))
+            request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
         return False
     tick.tasks.mark_dirty(row)
     row.cache_miss = reason
