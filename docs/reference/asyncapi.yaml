@@ -1462,6 +1462,11 @@ components:
           - $ref: '#/components/schemas/RunSite'
           - type: 'null'
           default: null
+        pickle_key:
+          default: ''
+          maxLength: 255
+          title: Pickle Key
+          type: string
       required:
       - run
       - n
@@ -1742,6 +1747,11 @@ components:
           - $ref: '#/components/schemas/RunSite'
           - type: 'null'
           default: null
+        pickle_key:
+          default: ''
+          maxLength: 255
+          title: Pickle Key
+          type: string
         gpus:
           anyOf:
           - items:
@@ -2623,6 +2633,10 @@ components:
           - $ref: '#/components/schemas/TaskFiles'
           - type: 'null'
           default: null
+        is_linked:
+          default: false
+          title: Is Linked
+          type: boolean
       required:
       - n
       - job

@@ -80,7 +80,7 @@ async def parallel(first, /, *others):
         return pool.map(square, [first, *others])
 
 def unsupported():
-    return {"lock": [sys]}
+    return {"lock": [__import__("threading").Lock()]}
 
 def vanish():
     os._exit(0)
@@ -213,7 +213,9 @@ async def test_exception_ends_the_log_with_the_users_frames(worker: JobExecutorH
 async def test_unsupported_result_is_rejected_and_a_missing_one_is_an_error(worker: JobExecutorHarness) -> None:
     error = await worker.expect_failure(make_call(worker, "unsupported"))
     assert error.cause is FailureCause.REJECTED
-    assert "etl.py:48: unsupported(): result['lock'][0] has the type module" in str(error)
+    assert "etl.py:48: unsupported(): result['lock'][0] has the type _thread.lock, which cannot be pickled" in str(
+        error
+    )
     with pytest.raises(TaskFailedError, match="exited before the function had returned"):
         await call(worker, "vanish")
 
@@ -239,7 +241,7 @@ async def test_function_needs_only_the_standard_library(worker: JobExecutorHarne
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env := str(tmp_path / "env")], check=True)
     (tmp_path / "env/.complete").touch()
     found = await call(worker, "list_modules", environment={"path": env, "digest": "d"})
-    assert (found[0], {*found[1]} - {"sitecustomize"}) == (env, {"__main__", "etl", "warrener"})
+    assert (found[0], {*found[1]} - {"sitecustomize", "cloudpickle"}) == (env, {"__main__", "etl", "warrener"})
 
 
 @pytest.mark.parametrize(

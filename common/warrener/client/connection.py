@@ -40,6 +40,11 @@ class GatewayConnection(ABC):
         return self._session is not None and self._session.is_embedded
 
     @property
+    def is_local(self) -> bool:
+        """Whether the last request went to an embedded server or to `warrener up`."""
+        return self._session is not None and self._session.record is not None
+
+    @property
     def token(self) -> str:
         """The token that the user has configured, if any."""
         return self._configured_address.token

@@ -12,7 +12,6 @@ import ast
 import hashlib
 import importlib.util
 import inspect
-import io
 import json
 import os
 import re
@@ -38,7 +37,8 @@ from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
-from warrener.sdk.conversion import find_object, get_module_name
+from warrener.sdk import pickling
+from warrener.sdk.conversion import get_module_name
 from warrener.sdk.job import ORIGINS_FILE, PICKLED_MODULE
 from warrener.sdk.serialization import get_class_tag
 from warrener.sdk.storage import ConstantStore
@@ -98,7 +98,11 @@ class FunctionPackage:
 
 
 def build_function_package(
-    functions: Iterable[Function], constants: ConstantStore | None = None, *, entry: Path | None = None
+    functions: Iterable[Function],
+    constants: ConstantStore | None = None,
+    *,
+    entry: Path | None = None,
+    directory: Path | None = None,
 ) -> FunctionPackage:
     """Package the code that some functions need.
 
@@ -106,15 +110,16 @@ def build_function_package(
         functions: The functions that jobs call: plain ones, or wrappers with `__wrapped__`. The job calls whatever the
             module has under the function's name, with keyword arguments.
         constants: The large constants from `warrener.sdk.values.build_argument`.
-        entry: The workflow's file, if it has one. The default directory of the workflow is the current one.
+        entry: The workflow's file, if it has one.
+        directory: The workflow's directory. The default is that of `entry`, or the current one.
 
     Raises:
         InvalidRequestError: If a function cannot be packaged, or if its file has changed since it was imported.
     """
-    functions, directory = [*functions], Path.cwd() if entry is None else entry.absolute().parent
+    functions, directory = [*functions], directory or (Path.cwd() if entry is None else entry.absolute().parent)
     names = {id(function): _get_import_name(function) for function in functions}
     pickles = {id(function): _pickle(function) for function in functions if names[id(function)] is None}
-    locate = cache(partial(_locate_module, directory))
+    locate = cache(partial(_locate_module, directory if entry is None else entry.absolute().parent))
     start = dict(_iter_start_files([f for f in functions if names[id(f)] is not None], entry, locate))
     try:
         modules = find_modules(start, locate, [name for _, used in pickles.values() for name in used])
@@ -134,12 +139,10 @@ def build_function_package(
         digest = hashlib.sha256(content).hexdigest()
         files[f"{PICKLED_MODULE}/f{digest}"] = content
         job_fields[key] = {"function": f"{PICKLED_MODULE}:f{digest}", "fingerprint": fingerprints.for_imports(used)}
-    sources = {name: path for name, path in data.items() if name.endswith(".py")} | {
-        n: m.path for n, m in paths.items()
-    }
+    sources = data | {name: module.path for name, module in paths.items()}
     origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
     files |= {name: module.source for name, module in paths.items()} | {ORIGINS_FILE: json.dumps(origins).encode()}
-    files |= (constants.files if constants else {}) | (_read_cloudpickle() if pickles else {})
+    files |= constants.files if constants else {}
     interpreter = f"{socket.gethostname()}:{sys.executable}"
     return FunctionPackage(Upload.from_contents(files, python=interpreter), job_fields)
 
@@ -201,6 +204,23 @@ def _locate_module(directory: Path, name: str) -> list[Path]:
         return [directory, directory / "src"]
     paths = spec.submodule_search_locations or ([spec.origin] if spec.has_location and spec.origin else [])
     return [path.parent for path in (Path(path).absolute() for path in paths) if _is_local(path)]
+
+
+def find_project_root(file: Path | None) -> Path:
+    """Return the directory in which the tasks of a Python file work.
+
+    That is the nearest one with a `warrener.toml` or a `pyproject.toml`, or else the one from which the file is
+    imported. For a notebook, whose file is None, and for an installed module, the search starts at the current one.
+    """
+    start = Path.cwd() if file is None or not _is_local(file) else Path(os.path.abspath(file.parent))  # noqa: PTH100
+    for directory in (start, *start.parents):
+        for marker in (directory / "warrener.toml", directory / "pyproject.toml"):
+            with suppress(OSError):  # Another user's file in /tmp, for example, does not count.
+                if marker.stat().st_uid in (os.geteuid(), start.stat().st_uid):
+                    return directory
+    while file is not None and (start / "__init__.py").is_file() and start != start.parent:
+        start = start.parent
+    return start
 
 
 def _is_local(path: Path) -> bool:
@@ -319,34 +339,28 @@ def _iter_functions(module: types.ModuleType) -> Iterator[types.FunctionType]:
 
 def _pickle(function: Function) -> tuple[bytes, set[str]]:
     """Pickle a function with the classes that its values may have. Also return the modules that it needs."""
-    cloudpickle = importlib.import_module("cloudpickle")
     used, script = set[str](), get_module_name("__main__")
 
-    class Pickler(cloudpickle.Pickler):  # type: ignore[misc,name-defined]
-        def reducer_override(self, item: Any) -> Any:
-            if item is os.environ or item is os.environb:  # A copy would put the user's secrets into the package.
-                return getattr, (os, "environ" if item is os.environ else "environb")
-            if isinstance(item, types.CodeType):
-                used.update(item.co_names)  # These include the modules that the function imports itself.
-            elif isinstance(item, types.ModuleType):
-                used.add(item.__name__)
-            elif isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
-                return find_object, (f"{script}:{item.__qualname__}",)
-            elif (
-                type(item).__module__ == "warrener.sdk.decorators"
-                and hasattr(item, "function")
-                and not _get_import_name(item.function)
-            ):
-                return type(item), (item.function, {})  # A task is normally pickled by its name, which the job lacks.
-            reduced = super().reducer_override(item)
-            if reduced is NotImplemented and isinstance(item, (type, types.FunctionType)):
-                used.add(item.__module__ or "")  # It is pickled by reference.
-            return reduced
+    def reduce(item: Any) -> Any:
+        if isinstance(item, types.CodeType):
+            used.update(item.co_names)  # These include the modules that the function imports itself.
+        elif isinstance(item, types.ModuleType):
+            used.add(item.__name__)
+        elif (
+            isinstance(item, (type, types.FunctionType))
+            and item.__module__ != "__main__"
+            and "<" not in item.__qualname__
+        ):
+            used.add(item.__module__ or "")  # It is pickled by reference.
+        elif (
+            type(item).__module__ == "warrener.sdk.decorators"
+            and hasattr(item, "function")
+            and not _get_import_name(item.function)
+        ):
+            return type(item), (item.function, {})  # A task is normally pickled by its name, which the job lacks.
+        return NotImplemented
 
-    def dump(value: Any) -> bytes:
-        Pickler(buffer := io.BytesIO()).dump(value)
-        return buffer.getvalue()
-
+    dump = partial(pickling.dump, reduce=reduce)
     classes = {}
     for name, item in [*vars(sys.modules["__main__"]).items()] if script == "__main__" else ():
         if get_class_tag(item) and item.__module__ == "__main__":
@@ -360,12 +374,6 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
             f"the function {getattr(function, '__name__', function)} cannot be sent to a worker: {error}; create "
             "connections, locks and open files inside the function, or move the function to a module"
         ) from error
-
-
-def _read_cloudpickle() -> dict[str, bytes]:
-    """Return the source of cloudpickle, which the job needs for unpickling and may not have installed."""
-    directory = Path(inspect.getfile(importlib.import_module("cloudpickle"))).parent
-    return {f"cloudpickle/{path.name}": path.read_bytes() for path in directory.glob("*.py")}
 
 
 # ── Fingerprints for the result cache ────────────────────────────────────────────────────────────────────────

@@ -5,11 +5,12 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import sys
-from importlib.machinery import SourceFileLoader
+from importlib.machinery import PathFinder, SourceFileLoader
 from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any
 
+from warrener.client.function_packages import find_project_root
 from warrener.client.tracing.errors import convert_user_error, is_user_file
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import suggest_name
@@ -55,6 +56,16 @@ def select_workflows(
     )
 
 
+def find_module_file(name: str) -> Path | None:
+    """Return the file of a module in the current project, or of an installed one. Nothing is imported."""
+    root, (top, *parts) = find_project_root(None), name.split(".")
+    spec = PathFinder.find_spec(top, [str(Path.cwd()), str(root), str(root / "src")])
+    spec = spec if spec and spec.origin else importlib.util.find_spec(top) or spec
+    for part in parts:
+        spec = spec and PathFinder.find_spec(part, [*(spec.submodule_search_locations or ())])
+    return Path(spec.origin) if spec and spec.origin and spec.origin.endswith(".py") else None
+
+
 def _import_file(path: Path) -> ModuleType:
     """Import a file afresh, under the name that it has in its package, and make its neighbours importable."""
     read_source_file(path, str(path))
@@ -63,6 +74,8 @@ def _import_file(path: Path) -> ModuleType:
     while (root / "__init__.py").is_file() and root.name.isidentifier():
         root, parts = root.parent, [root.name, *parts]
     name = ".".join(parts)
+    if not is_user_file(str(file)) and str(root) in sys.path:  # It is installed.
+        return importlib.import_module(name)
     loaded = sys.modules.get(parts[0])
     if parts[0] in ("warrener", "__main__") or (loaded and not is_user_file(getattr(loaded, "__file__", "<frozen >"))):
         raise InvalidWorkflowError([f"{path}: Python already has a module named {parts[0]}; rename the file"])

@@ -105,8 +105,19 @@ def check_inputs(
 
 
 def split_workflow_name(file: Path | str) -> tuple[Path, str | None]:
-    """Split `FILE:NAME` into the file and the name of a workflow. The name is None if there is only a file."""
+    """Split `FILE:NAME` into the file and the name of a workflow. The name is None if there is only a file.
+
+    `FILE` can also be the name of a module, such as `shop.flows`.
+    """
     path, _, name = str(file).rpartition(":")
+    if (
+        name
+        and all(map(str.isidentifier, path.split(".")))
+        and not (path.endswith((PYTHON_SUFFIX, ".yaml", ".yml")) or Path(path).is_file())
+    ):
+        from warrener.client.python_files import find_module_file
+
+        path = str(find_module_file(path) or path)
     has_name = bool(name) and not Path(file).exists() and (path.endswith(PYTHON_SUFFIX) or Path(path).is_file())
     return (Path(path), name) if has_name else (Path(file), None)
 
@@ -154,7 +165,7 @@ def load_python_workflow(
     compiled = compiler.compile(None if read_params is None else read_params(compiler.declare_params()))
     if compiled.package is not None and overrides.pop("code", None) and "directory" not in overrides:
         raise InvalidWorkflowError([f"{compiled.locate(())}: the code of tasks is packaged automatically; omit --dir"])
-    directory = Path.cwd() if compiler.file is None else compiler.file.parent
+    directory = compiler.directory
     fields = compiled.definition if "directory" in overrides else set_directory(compiled.definition, directory)
     definition = WorkflowDefinition.parse({**fields, **overrides}, locate=compiled.locate)
     missing = [] if read_params is None else check_inputs(definition, compiled.params, is_remote=is_remote)

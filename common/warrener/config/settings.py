@@ -688,6 +688,7 @@ _NON_SETTING_VARIABLES = frozenset(
         "OUTPUT",
         "FUNCTION",
         "SIMULATIONS",
+        "ALLOW_PICKLE",
         "DEFER_TOKEN",
         "PROGRESS",
         "LAST_PROGRESS",

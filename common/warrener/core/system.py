@@ -343,6 +343,11 @@ def set_process_title(title: bytes) -> None:
 # ── Files, pipes and sockets ──
 
 
+def flush_c_streams() -> None:
+    """Write what compiled libraries have buffered, which `os._exit` would discard."""
+    _LIBC.fflush(None)
+
+
 def open_input_pipe(data: bytes) -> int:
     """Return a descriptor from which another process can read some data, which never touches a disk.
 

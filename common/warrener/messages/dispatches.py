@@ -99,6 +99,8 @@ class Dispatch(AttemptScopedModel):
     """The W3C trace context of the attempt's span. Only jobs have it, and only if the scheduler exports traces."""
     run_site: RunSite | None = None
     """The run's site, which the worker copies here from the grant. Schedulers never set this field."""
+    pickle_key: ShortString = ""
+    """The worker copies this from the grant too."""
     gpus: list[ShortString] | None = Field(default=None, max_length=1_000)
     """The GPUs that the worker assigned to the attempt, if it has any. Schedulers never set this field."""
 
@@ -136,6 +138,8 @@ class ClaimGrant(AttemptScopedModel):
 
     The dispatch cannot carry this value, because a run has no site before its first grant.
     """
+    pickle_key: ShortString = ""
+    """For a job, the key for its pickled values. It depends on the pool of the worker that has claimed it."""
 
 
 class ClaimRejection(AttemptScopedModel):

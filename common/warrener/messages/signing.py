@@ -79,6 +79,10 @@ class ClaimTokenKey:
         """Return the token of a direct call, which any worker of the app may run."""
         return self._derive(f"{ref}\0{app}")
 
+    def pickle_key(self, project: str, owner: str, pool: str) -> str:
+        """Return the key with which some jobs sign their pickles. See `warrener.sdk.pickling`. A restore keeps it."""
+        return hmac.digest(self._secret, f"pickle\0{project}\0{owner}\0{pool}".encode(), "sha256").hex()[:32]
+
     def _derive(self, text: str) -> str:
         mac = self._base.copy()
         mac.update(text.encode())

@@ -138,12 +138,12 @@ def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
         return f"{VALUES_DIR}/{get_digest(value)}/{value['name']}"
     if tag == "part":
         raise SerializationError(_describe_missing_part(node))
-    if tag == "stored":
+    if tag == "stored" and "class" not in node:
         raise SerializationError(
             "the value is too large for a command or a condition; write it to a file and return the path, "
             "or return the part that is needed from another task"
         )
-    found = f"the number {value}" if tag == "float" else f"a value of type {tag}"
+    found = f"the number {value}" if tag == "float" else f"a value of type {node.get('class', tag)!s:.100}"
     raise SerializationError(f"{found} has no form as text or JSON; convert it in a task first")
 
 
@@ -154,6 +154,8 @@ def to_readable(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of 
         if isinstance(node, dict):
             return {key: to_readable(item) for key, item in node.items()}
         return [to_readable(item) for item in node] if isinstance(node, list) else node
+    if "pickle" in (tag, node.get("format")):
+        return f"<{node.get('class')!s:.100}>"
     if tag == "stored":
         return f"<a list of {node['length']} items>" if "length" in node else "<a large value>"
     if tag in _TRANSPARENT_TAGS | _SEQUENCE_TAGS | _OBJECT_TAGS | {"float"}:

@@ -1,4 +1,4 @@
-"""The entry point of a function job, which calls one function in a new Python process.
+"""The entry point of a function job, which calls one function in a process of its own.
 
 The worker describes the call as JSON in the variables `WARRENER_CALL_0`, `WARRENER_CALL_1` and so on, because a single
 variable is limited to 128 KiB:
@@ -15,6 +15,8 @@ variable is limited to 128 KiB:
     is_item     whether the task is an item of a map
     inputs      the declared inputs
     outputs     the declared outputs
+    task        the run and the name of the task
+    pickle_key  see `warrener.sdk.pickling`
 
 The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
 `{"error": …, "retry": …}` and exit code 1. `files` comes from `FileWatcher.finish`.
@@ -28,6 +30,7 @@ import json
 import os
 import sys
 import time
+from contextlib import suppress
 from typing import Any
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
@@ -38,14 +41,14 @@ from warrener.sdk.storage import ValueStore, hash_tree, list_tree
 
 CALL_ENV_PREFIX = "WARRENER_CALL_"
 ORIGINS_FILE = ".origins.json"
-"""The file of a code package that maps each of its modules to the original path, from the workflow's directory."""
+"""The file of a code package that maps each of its files to the original path, from the workflow's directory."""
 PICKLED_MODULE = "__pickled__"
 """The directory of a code package with the pickled functions. It takes the place of the module in their names."""
 BOOTSTRAP = """\
 import sys
 sys.path[:] = filter(None, sys.path)
 installed = next(filter(None, (finder.find_spec("warrener", None) for finder in sys.meta_path)), None)
-sys.path.insert(0, sys.argv.pop(1))
+sys.path[:] = [sys.argv[1], *sys.path, sys.argv.pop(1) + "/fallback"]
 import warrener
 warrener.__path__.extend(installed and installed.submodule_search_locations or ())
 from warrener.sdk.job import main
@@ -70,21 +73,21 @@ class UndeclaredFileError(Exception):
 
 
 class _PackageFinder:
-    """Imports top-level modules from the code package, even if the function adds its project to `sys.path`.
+    """Imports modules from the code package, even if the function adds its project to `sys.path`.
 
-    A module of the workflow's directory gets its original `__file__`, so that it finds the data files next to it. In a
-    private directory, `__file__` points there instead, so that the module finds exactly the declared inputs.
+    A module gets its original `__file__`, so that it finds the data files next to it. In a private directory, that of a
+    top-level module points there instead, so that it finds exactly the declared inputs, and a package has its own data.
     """
 
-    def __init__(self, code: str, origins: dict[str, str], directory: str) -> None:
-        self._code, self._origins, self._directory = code, origins, directory
+    def __init__(self, code: str, origins: dict[str, str], directory: str, *, is_private: bool) -> None:
+        self._code, self._origins, self._directory, self._is_private = code, origins, directory, is_private
 
     def find_spec(self, name: str, path: Any = None, _target: Any = None) -> Any:
-        if path is not None or not (f"{name}.py" in self._origins or f"{name}/__init__.py" in self._origins):
-            return None
-        spec = importlib.machinery.PathFinder.find_spec(name, [self._code])
-        if spec is not None and f"{name}.py" in self._origins:
-            spec.origin = os.path.normpath(os.path.join(self._directory, self._origins[f"{name}.py"]))
+        base = name.replace(".", "/")
+        file = next((file for file in (f"{base}/__init__.py", f"{base}.py") if file in self._origins), None)
+        spec = file and importlib.machinery.PathFinder.find_spec(name, path or [self._code])
+        if spec and file and not (self._is_private and "/" in file):
+            spec.origin = os.path.normpath(os.path.join(self._directory, self._origins[file]))
         return spec
 
 
@@ -95,6 +98,9 @@ class _Call:
         self._request, self._code = request, request["code"]
         self._arguments = os.path.realpath(os.path.join(request["support"], VALUES_DIR))
         self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)])
+        self._decoder = Decoder(
+            self._store, pickle_key=request["pickle_key"], trusted_dir=os.path.join(self._code, VALUES_DIR)
+        )
         self._is_private = request["is_private"]
         self._started_s, self._directory = time.time() - _CLOCK_SLACK_S, os.getcwd()
         self._location = request["function"]
@@ -109,7 +115,9 @@ class _Call:
         placed = list_file_versions(self._directory) if request["is_strict"] else {}
         with open(os.path.join(request["support"], "inputs"), "rb") as file:
             declared = [*request["inputs"], *request["outputs"]]
-            watcher = FileWatcher(request["directory"], request["site"], declared, json.load(file))
+            watcher = FileWatcher(
+                request["directory"], request["site"], declared, [*json.load(file), *self._origins.values()]
+            )
         function = self._load_function()
         plain = getattr(function, "function", function)
         while hasattr(plain, "__wrapped__"):
@@ -130,7 +138,8 @@ class _Call:
             result = asyncio.run(_await(result))
         files, limit = watcher.finish(), INLINE_ITEM_BYTES if request["is_item"] else INLINE_BYTES
         try:
-            node = Encoder(self._store, capture_path=self._capture_path).encode(result, limit, name="result")
+            encoder = Encoder(self._store, capture_path=self._capture_path, pickle_key=request["pickle_key"])
+            node = encoder.encode(result, limit, name="result")
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
@@ -160,14 +169,15 @@ class _Call:
         if os.path.exists(path := os.path.join(self._code, ORIGINS_FILE)):
             with open(path, "rb") as file:
                 self._origins = json.load(file)
+        own = {name.partition("/")[0].removesuffix(".py") for name in self._origins}
+        for name in [name for name in sys.modules if name.partition(".")[0] in own]:
+            del sys.modules[name]  # The user's module has the name of a standard one that is loaded.
         sys.path.insert(1, self._code)
-        sys.meta_path.insert(0, _PackageFinder(self._code, self._origins, self._directory))
+        sys.meta_path.insert(0, _PackageFinder(self._code, self._origins, self._directory, is_private=self._is_private))
 
     def _load_function(self) -> Any:
         module, _, name = self._request["function"].partition(":")
         if module != PICKLED_MODULE:
-            if f"{module}.py" in self._origins:
-                sys.modules.pop(module, None)  # A script may have the name of a standard module that is loaded.
             return find_object(self._request["function"])
         with open(os.path.join(self._code, PICKLED_MODULE, name), "rb") as file:
             wanted, found = file.readline().decode().strip(), f"{sys.version_info[0]}.{sys.version_info[1]}"
@@ -183,7 +193,7 @@ class _Call:
 
     def _decode_argument(self, function: Any, name: str, node: Any) -> Any:
         try:
-            return decode_argument(function, name, node, self._store)
+            return decode_argument(function, name, node, self._decoder)
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: argument {name}: {error}") from None
@@ -207,9 +217,32 @@ class _Call:
             }
         if is_private:
             self._returned.append(os.path.relpath(full, self._directory))
+        elif other := self._find_concurrent_writer(full):
+            raise SerializationError(
+                f"the task {other} has written and returned {path} at the same time, so each may have got the other's "
+                "file; give every call its own path, or set workdir='private'"
+            )
         # An absolute path in the private directory would differ in every attempt, and so would cache keys.
         original = {} if is_private and os.path.isabs(path) else {"path": str(path)}
         return {TAG: "file", VALUE: self._store.add_path(full, link=is_private), **original}
+
+    def _find_concurrent_writer(self, path: str) -> str:
+        """Record that this task returns a shared path, and name any other that has done so while this one ran."""
+        import fcntl
+        import hashlib
+
+        directory, task = os.path.join(self._request["site"], "digests"), self._request["task"]
+        with suppress(OSError):  # A container may not see the site.
+            os.makedirs(directory, mode=0o700, exist_ok=True)
+            name = f"returned-{hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()}"
+            with open(os.path.join(directory, name), "a+", encoding="utf-8") as file:
+                fcntl.flock(file, fcntl.LOCK_EX)
+                file.seek(0)
+                time_s, _, other = file.read().partition(" ")
+                file.truncate(0)
+                file.write(f"{time.time()} {task}")
+            return other if other not in ("", task) and float(time_s) > self._started_s + _CLOCK_SLACK_S else ""
+        return ""
 
     def _is_new(self, path: str) -> bool:
         """Return whether the task has written a file, or everything in a directory."""
@@ -243,11 +276,11 @@ class _Call:
         return text
 
 
-def decode_argument(function: Any, name: str, node: Any, store: ValueStore) -> Any:
+def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> Any:
     """Return the value of one entry of a job's `kwargs`. Plain data gets the type that the function annotates."""
     if function is not None and get_tag(node) in ("data", "parameter") and "as" not in node:
         node = {**node, "as": describe_type(get_field_types(function).get(name))}
-    return Decoder(store).decode_definition(node)
+    return decoder.decode_definition(node)
 
 
 def _call(function: Any, code: Any, kwargs: dict[str, Any]) -> Any:
@@ -305,6 +338,9 @@ def _describe_error(error: BaseException) -> str:
 
 def main() -> None:
     """Run the call that the environment describes, and exit."""
+    if "WARRENER_PRELOAD" in os.environ:
+        importlib.import_module("warrener.sdk.preload").serve(main)
+        os._exit(0)
     parts, output, process = list[str](), os.environ["WARRENER_OUTPUT"], os.getpid()
     while (name := f"{CALL_ENV_PREFIX}{len(parts)}") in os.environ:
         parts.append(os.environ.pop(name))

@@ -1,10 +1,10 @@
-"""Converts Python values to the JSON form of `warrener.sdk.encoding` and back, without pickle.
+"""Converts Python values to the JSON form of `warrener.sdk.encoding` and back.
 
 The encoder keeps as much of a value inline as fits into a size limit, and stores the large parts as files. In
 `{"count": 3000, "rows": […]}`, only the rows are stored, so that a condition can still use the count.
 
-The decoder creates only the types that are listed here. It looks up the classes of dataclasses, named tuples, enums and
-pydantic models by name, and checks that they are such classes. A result cannot make it call anything else.
+The decoder looks up the classes of dataclasses, named tuples, enums and pydantic models by name, and checks that they
+are such classes. A value of any other class is pickled, and `warrener.sdk.pickling` decides whether it may be loaded.
 
 Modules are imported only when a value needs them, because this code runs in every function job.
 """
@@ -24,7 +24,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO, Any
 
-from warrener.sdk import arrays
+from warrener.sdk import arrays, pickling
 from warrener.sdk.conversion import convert, find_object, get_class_name
 from warrener.sdk.encoding import TAG, VALUE, SerializationError, get_digest, get_tag, iter_references
 from warrener.sdk.storage import CHUNK_BYTES, ConstantStore, ValueStore, Writer, build_reference, hash_tree
@@ -51,9 +51,6 @@ _MAPPINGS = {
     collections.defaultdict: "defaultdict",
 }
 _FACTORIES = {cls.__name__: cls for cls in (list, set, dict, int, float, str)}
-_ADVICE = (
-    "convert it to a supported type, such as a dict, a list or a dataclass, or write it to a file and return the Path"
-)
 
 _dump = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _quote = json.encoder.encode_basestring_ascii
@@ -83,6 +80,7 @@ class Encoder:
         capture_path: Stores the file at a path, if the task wrote it, and returns the `file` tag.
         for_definition: Whether the result becomes part of a workflow definition, where strings could be taken for
             templates and the order of keys is not kept.
+        pickle_key: Signs the pickles.
     """
 
     def __init__(
@@ -92,24 +90,26 @@ class Encoder:
         get_placeholder: Callable[[Any], Placeholder | None] = lambda _: None,
         capture_path: Callable[[Any], dict[str, Any] | None] = lambda _: None,
         for_definition: bool = False,
+        pickle_key: str = "",
     ) -> None:
         self._store, self._get_placeholder, self._capture_path = store, get_placeholder, capture_path
-        self._for_definition = for_definition
-        self._get_class_name = functools.cache(get_class_name)
+        self._for_definition, self._pickle_key = for_definition, pickle_key
+        self._get_class_name = functools.cache(_find_class_name)
 
     def encode(self, value: Any, limit: int = INLINE_BYTES, *, name: str = "value") -> Any:
         """Return the JSON form of a value, with about `limit` bytes at most. `name` is used in errors.
 
         Raises:
-            SerializationError: If a part of the value has an unsupported type.
+            SerializationError: If a part of the value cannot even be pickled.
             OSError: If a file cannot be written.
         """
         try:
-            node, _ = self._encode(value, limit)
+            try:
+                node, _ = self._encode(value, limit)
+            except RecursionError:  # It contains itself.
+                node, _ = self._pickle(value, limit)
         except _UnsupportedError as error:
             raise SerializationError(f"{name}{''.join(reversed(error.place))} {error.reason}") from None
-        except RecursionError:
-            raise SerializationError(f"{name} contains itself, or is nested too deeply; flatten it") from None
         if limit <= INLINE_BYTES and is_too_deep(node) and not self._has_placeholder(node):
             return self._store_node(node)[0]
         return node
@@ -254,7 +254,7 @@ class Encoder:
         if kind in _MAPPINGS:
             factory = getattr(value, "default_factory", None)
             if factory is not None and factory not in _FACTORIES.values():
-                raise _UnsupportedError("is a defaultdict with a custom factory; convert it with dict(…)")
+                return self._pickle(value, limit)
             pairs = self._encode_items(value.items(), limit, self._encode_pair)
             return _wrap(_MAPPINGS[kind], pairs, factory=factory and factory.__name__)
         if (placeholder := self._get_placeholder(value)) is not None:
@@ -268,14 +268,30 @@ class Encoder:
             return self._tag(parts[0], parts[1], limit, **parts[2])
         return self._encode_object(value, kind, limit)
 
+    def _pickle(self, value: Any, limit: int) -> Sized:
+        kind = type(value)
+        name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+        if isinstance(value, (Iterator, io.IOBase)):  # A copy would not advance with the original.
+            advice = "return its path" if isinstance(value, io.IOBase) else "convert it with list(…)"
+            raise _UnsupportedError(f"has the type {name}, which cannot be passed between tasks; {advice}")
+        try:
+            data = pickling.dump(value)
+        except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
+            raise _UnsupportedError(
+                f"has the type {name}, which cannot be pickled ({error}); "
+                "create connections and locks in the task that uses them"
+            ) from None
+        parts = pickling.sign(self._pickle_key, data), data
+        # A constant is trusted because its file is in the code package.
+        node, size = self._encode_binary(
+            "pickle", lambda file: file.writelines(parts), len(data), 0 if self._for_definition else limit
+        )
+        return {**node, "class": re.sub(r"[^\w.]", "", name)}, size + len(name) + 12
+
     def _encode_object(self, value: Any, kind: Any, limit: int) -> Sized:
         tag, details = get_class_tag(kind), {}
-        if tag is None:
-            is_iterator = isinstance(value, Iterator) or kind.__name__.startswith("dict_")
-            name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
-            advice = "convert it with list(…)" if is_iterator and not isinstance(value, io.IOBase) else _ADVICE
-            raise _UnsupportedError(f"has the type {name}, which cannot be passed between tasks; {advice}")
-        name = self._get_class_name(kind)
+        if tag is None or (name := self._get_class_name(kind)) is None:
+            return self._pickle(value, limit)
         if tag == "enum":
             member = value.name if value.name in kind.__members__ else None
             try:
@@ -294,6 +310,13 @@ class Encoder:
             if TAG in fields:
                 return _wrap(tag, self._encode_dict(fields, limit), **details, **{"class": name})
         return _wrap(tag, self._encode_fields(fields, limit), **details, **{"class": name})
+
+
+def _find_class_name(cls: type) -> str | None:
+    try:
+        return get_class_name(cls)
+    except SerializationError:
+        return None
 
 
 @functools.lru_cache(maxsize=256)
@@ -367,10 +390,22 @@ class Decoder:
     Args:
         store: Where the stored values are.
         may_import: Whether the module of a class may be imported. A client does not let workers choose that.
+        pickle_key: The key of the pickles that may be loaded.
+        trusted_dir: A directory whose stored pickles may be loaded too.
+        trusts_all: Whether all pickles may be loaded.
     """
 
-    def __init__(self, store: ValueStore, *, may_import: bool = True) -> None:
+    def __init__(
+        self,
+        store: ValueStore,
+        *,
+        may_import: bool = True,
+        pickle_key: str = "",
+        trusted_dir: str = "",
+        trusts_all: bool = False,
+    ) -> None:
         self._store, self._may_import = store, may_import
+        self._pickle_key, self._trusted_dir, self._trusts_all = pickle_key, trusted_dir, trusts_all
         self._classes: dict[tuple[str, str], Any] = {}
 
     def decode_definition(self, node: Any) -> Any:
@@ -415,7 +450,10 @@ class Decoder:
 
     def _load(self, reference: dict[str, Any]) -> Any:
         value_format = reference.get("format")
-        with open(self._store.locate(reference), "rb") as file:
+        with open(path := self._store.locate(reference), "rb") as file:
+            if value_format == "pickle":
+                is_constant = bool(self._trusted_dir) and path.startswith(os.path.realpath(self._trusted_dir) + os.sep)
+                return pickling.load(file.read(), self._pickle_key, is_trusted=self._trusts_all or is_constant)
             if value_format == "json":
                 return self._parse(file.read())
             if value_format == "text":
@@ -441,14 +479,16 @@ class Decoder:
             return Path(node["path"])
         return Path(self._store.locate(node[VALUE]))
 
-    def _build(self, tag: str, value: Any, node: dict[str, Any]) -> Any:
+    def _build(self, tag: str, value: Any, node: dict[str, Any]) -> Any:  # noqa: PLR0911 - one case for each kind
         if tag in _BUILDERS:
             return _BUILDERS[tag](value, node)
         if tag in _TEXT_TYPES:
             return getattr(importlib.import_module(_TEXT_TYPES[tag]), tag)(value)
         if tag in ("date", "time", "datetime", "timedelta"):
             return _build_time(tag, value, node)
-        if tag in ("bytes", "npy", "arrow"):
+        if tag == "pickle":
+            return pickling.load(binascii.a2b_base64(value), self._pickle_key, is_trusted=self._trusts_all)
+        if tag == "bytes" or tag in arrays.FORMATS:
             return _read_binary(tag, io.BytesIO(binascii.a2b_base64(value)))
         if tag in ("enum", "namedtuple", "dataclass", "pydantic"):
             return _build_object(self._find_class(tag, node["class"]), tag, value, node)

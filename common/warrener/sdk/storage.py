@@ -5,8 +5,10 @@ appears by one rename and never changes afterwards, so a reference always means 
 these directories like any other output of the task.
 
 A reference is `{"$type": "stored", "value": <digest>, "format": …}`. The formats are `lines` (a list with one encoded
-item on each line), `json` (one encoded value), `text`, `bytes`, `npy`, `arrow`, and `file` for a file or directory
-that a task wrote. `"nested": true` means that the content has references of its own.
+item on each line), `json` (one encoded value), `text`, `bytes`, `pickle`, the `arrays.FORMATS`, and `file` for
+a file or directory that a task wrote.
+
+`"nested": true` means that the content has references of its own.
 """
 
 from __future__ import annotations

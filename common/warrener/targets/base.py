@@ -172,6 +172,8 @@ class Job:
     """Batch system options, such as the partition. Other targets reject a job that sets any."""
     config: Mapping[str, Any] = field(default_factory=dict)
     """The target's `config` from the targets file, as JSON. `TargetProvider.config_model` has validated it."""
+    preload: Sequence[str] | None = None
+    """For a function job, the modules that a target may import once for all such jobs. See `warrener.sdk.preload`."""
     name: str = ""
     """`WORKFLOW.TASK`, for people who list the target's jobs. It is not unique, and may contain any character."""
 

@@ -3,7 +3,8 @@
     python -I -S fork_server.py <attempts directory>
 
 Forking takes a tenth of the time of starting a new interpreter. The server is single-threaded and holds no job state.
-It may die at any time: its runners keep running, and the worker starts a new server.
+It may die at any time: its runners keep running, and the worker starts a new server. Python functions have further
+servers, which have imported their libraries; see `warrener.sdk.preload`.
 
 Its standard input is a socket. Each message contains a further socket, which connects a new runner to the worker. The
 worker sends the runner an attempt directory and a descriptor with the job's secrets. The runner replies with its
@@ -29,6 +30,7 @@ from contextlib import suppress
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import signal
+    from collections.abc import Callable
 
     from warrener.core import system
     from warrener.targets import runner
@@ -55,19 +57,19 @@ def receive(sock: _socket.socket) -> tuple[bytes, int] | None:
     return (message, int.from_bytes(sent[0][2], sys.byteorder)) if message else None
 
 
-def serve(sock: _socket.socket) -> None:
-    """Fork a runner for each message, until the worker closes the socket."""
-    while request := receive(sock):
+def serve(sock: _socket.socket, idle_timeout_s: float | None, is_current: Callable[[], bool]) -> None:
+    """Fork a runner for each message, until the worker closes the socket. See `main` for the arguments."""
+    while select.select([sock], [], [], idle_timeout_s)[0] and is_current() and (request := receive(sock)):
         _, worker_fd = request
         try:
             if os.fork() == 0:
-                become_runner(worker_fd)
+                become_runner(worker_fd, is_current)
         except OSError as error:
             runner.notify_worker(worker_fd, f"cannot fork a process: {error.strerror}")
         os.close(worker_fd)
 
 
-def become_runner(worker_fd: int) -> None:
+def become_runner(worker_fd: int, is_current: Callable[[], bool]) -> None:
     """Detach the forked child from the server and run attempts in it. This function does not return."""
     try:
         os.setsid()
@@ -75,15 +77,15 @@ def become_runner(worker_fd: int) -> None:
         os.set_inheritable(WORKER_FD, False)
         os.closerange(WORKER_FD + 1, os.sysconf("SC_OPEN_MAX"))
         runner.redirect_to_null(0, 1, 2)
-        run_attempts(_socket.socket(fileno=WORKER_FD))
+        run_attempts(_socket.socket(fileno=WORKER_FD), is_current)
     finally:
         os._exit(0)
 
 
-def run_attempts(worker: _socket.socket) -> None:
+def run_attempts(worker: _socket.socket, is_current: Callable[[], bool]) -> None:
     """Run one attempt after another, for as long as this process can be reused."""
     wakeup, settings = runner.set_up_process(), system.read_inherited_settings()
-    while (request := receive(worker)) and (report := run_attempt(*request, wakeup)):
+    while (request := receive(worker)) and is_current() and (report := run_attempt(*request, wakeup)):
         os.chdir("/")  # This must precede the check for signals. See `attempt_dir.pin_runner`.
         runner.redirect_to_null(0)  # The command shared this open file, including its flags and locks.
         with suppress(BlockingIOError):
@@ -129,8 +131,13 @@ def reap(*_: object) -> None:
         pass
 
 
-if __name__ == "__main__":
+def main(attempts: str, idle_timeout_s: float | None = None, is_current: Callable[[], bool] = lambda: True) -> None:
+    """Run the server, until it has had no request for some time, or until `is_current` returns false."""
     os.chdir("/")
-    system.set_process_title(b"fork-server " + os.fsencode(sys.argv[1]))
+    system.set_process_title(b"fork-server " + os.fsencode(attempts))
     signal.signal(signal.SIGCHLD, reap)
-    serve(_socket.socket(fileno=0))
+    serve(_socket.socket(fileno=0), idle_timeout_s, is_current)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -20,8 +20,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import json
 import math
 import os
+import shutil
 import signal
 import socket
 import sys
@@ -56,6 +58,7 @@ from warrener.targets.base import (
 from warrener.targets.cgroups import CgroupManager
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.processes import NO_PROCESS, ProcessIdentity, is_alive, send_signal, wait_for_exit, wait_readable
+from warrener.targets.runner import ATTEMPT_VARIABLES
 
 FORK_SERVER_SCRIPT = Path(__file__).with_name("fork_server.py")
 
@@ -63,15 +66,35 @@ FORK_SERVER_SCRIPT = Path(__file__).with_name("fork_server.py")
 class RunnerPool:
     """Gives attempts to idle runners, or to new ones from the fork server.
 
-    The server is started on first use, and restarted if it has exited.
+    The server is started on first use, and restarted if it has exited. `command` and `env` start a server that has
+    imported the libraries of some function jobs.
     """
 
-    def __init__(self, attempts: Path) -> None:
-        self._attempts = attempts
+    def __init__(self, attempts: Path, command: Sequence[str] = (), env: Mapping[str, str] | None = None) -> None:
+        self._command = command or (sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(attempts))
+        # A Python from a module needs this variable. The worker's others may contain passwords.
+        self._env = env or {name: os.environ[name] for name in os.environ.keys() & {"LD_LIBRARY_PATH"}}
+        self._errors = [(os.POSIX_SPAWN_DUP2, 1, 2)] if command else []  # The jobs report those of their imports.
+        self._starting, self._is_usable = asyncio.Lock(), True
         self._socket: socket.socket | None = None
         self._pids: set[int] = set()
         self._idle: list[socket.socket] = []
         weakref.finalize(self, _close_all, self._idle)
+
+    async def start_server(self) -> bool:
+        """Wait until the server is ready, and return whether it is. One that has failed to start is not tried again."""
+        async with self._starting:
+            if self._is_usable and (self._socket is None or _has_exited(self._socket)):
+                self.kill()
+                try:
+                    self._socket = self._spawn_server()
+                    async with asyncio.timeout(START_TIMEOUT_S):
+                        self._is_usable = bool(await _receive(self._socket))
+                except OSError:
+                    self._is_usable = False
+                if not self._is_usable:
+                    self.kill()
+            return self._is_usable
 
     def submit(self, directory: Path, secrets_fd: int, *, reuse: bool) -> socket.socket:
         """Send an attempt to a runner, and return the socket on which the runner replies.
@@ -125,6 +148,16 @@ class RunnerPool:
         for pid in self._pids:
             os.kill(pid, signal.SIGKILL)  # The process has not been reaped, so its PID cannot have been reused.
 
+    @property
+    def is_starting(self) -> bool:
+        """Whether a job is waiting for the server."""
+        return self._starting.locked()
+
+    def retire(self) -> None:
+        """Close the pool for good."""
+        self._is_usable = False
+        self.close()
+
     def close(self) -> None:
         """Stop the server and wait for its exit. Runners that have a job continue."""
         self.kill()
@@ -144,13 +177,13 @@ class RunnerPool:
         with child_socket:
             parent_socket.setblocking(False)
             pid = os.posix_spawn(
-                sys.executable,
-                [sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(self._attempts)],
-                # A Python from a module needs this variable. The worker's others may contain passwords.
-                {name: os.environ[name] for name in os.environ.keys() & {"LD_LIBRARY_PATH"}},
+                shutil.which(self._command[0], path=self._env.get("PATH")) or self._command[0],
+                [*self._command],
+                self._env,
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),
                     (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+                    *self._errors,
                 ],
                 setpgroup=0,  # This keeps the terminal's signals away. Each runner starts its own session.
                 setsigmask=[],
@@ -190,6 +223,8 @@ async def _receive(connection: socket.socket) -> bytes:
 
 
 _MAX_MESSAGE_BYTES = 16 * 1024
+MAX_PRELOADED_POOLS = 4
+"""The server of each can take some hundred megabytes."""
 MAX_CONCURRENT_STARTS = 50
 """The socket to the fork server can buffer only a few hundred messages."""
 MAX_CONCURRENT_WRITES = 24
@@ -226,6 +261,8 @@ class LocalTarget:
         self._kill_timers: dict[AttemptRef, asyncio.TimerHandle] = {}
         """The timers that kill runners that fail to stop their jobs in time."""
         self._runner_pool = RunnerPool(self._attempts)
+        self._preloaded_pools: dict[object, RunnerPool] = {}
+        """The pools for function jobs, by what they have in common. The one that was used last comes last."""
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
         self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "attempt-writer")
 
@@ -249,6 +286,7 @@ class LocalTarget:
             loop = asyncio.get_running_loop()
             prepare = partial(_prepare_attempt, directory, job, metadata, self._cgroups, self._lease_dir)
             if not await loop.run_in_executor(self._write_pool, prepare):
+                await self._choose_pool(job)  # Importing libraries must not hold up the starts of other jobs.
                 async with self._start_semaphore:
                     await self._launch(ref, directory, job)
         except FencedError as error:
@@ -307,7 +345,8 @@ class LocalTarget:
         """End the target's helper process and threads, for a process that outlives its worker. Jobs continue."""
         for exit_task in self._exit_tasks.values():
             exit_task.cancel()
-        self._runner_pool.close()
+        for pool in (self._runner_pool, *self._preloaded_pools.values()):
+            pool.close()
         self._write_pool.shutdown()
 
     def get_attempt_dir(self, ref: AttemptRef) -> Path:
@@ -349,7 +388,9 @@ class LocalTarget:
             return _build_unknown_state(error)
         return _get_state(exit_task)
 
-    def _follow_runner(self, ref: AttemptRef, runner: ProcessIdentity, connection: socket.socket) -> None:
+    def _follow_runner(
+        self, ref: AttemptRef, runner: ProcessIdentity, pool: RunnerPool, connection: socket.socket
+    ) -> None:
         """Start the asyncio task that waits for a job which this process has started. The task owns the socket."""
         if ref in self._exit_tasks:  # A concurrent poll has already found the runner through its record.
             connection.close()
@@ -363,7 +404,7 @@ class LocalTarget:
                 connection.close()
                 return await self._wait_for_exit(ref, runner)
             self._runners[ref], is_released = NO_PROCESS, True
-            self._runner_pool.release(connection)
+            pool.release(connection)
             return ended
 
         self._runners[ref] = runner
@@ -387,31 +428,48 @@ class LocalTarget:
             log.warning("job did not stop in time, killing its runner", attempt=str(ref))
             send_signal(runner, signal.SIGKILL)
 
+    async def _choose_pool(self, job: Job) -> RunnerPool:
+        """Return the pool whose server has the job's libraries, or else the one that executes commands."""
+        if job.preload is None:
+            return self._runner_pool
+        env = {name: value for name, value in job.env.items() if not os.fsencode(name).startswith(ATTEMPT_VARIABLES)}
+        env["SHLVL"] = env.get("SHLVL", "").lstrip("0") or "1"  # Otherwise bash would run ~/.bashrc for the socket.
+        env["WARRENER_PRELOAD"] = json.dumps([str(FORK_SERVER_SCRIPT), str(self._attempts), job.preload])
+        pools, key = self._preloaded_pools, (*job.argv, frozenset(env.items()))
+        if key not in pools and len(pools) >= MAX_PRELOADED_POOLS:
+            unused = next((other for other, pool in pools.items() if not pool.is_starting), None)
+            if unused is None:
+                return self._runner_pool
+            pools.pop(unused).retire()
+        pool = pools[key] = pools.pop(key) if key in pools else RunnerPool(self._attempts, job.argv, env)
+        return pool if await pool.start_server() else self._runner_pool
+
     async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
         """Give an attempt to a runner, and wait until it or a competing runner has taken the job."""
         reply = b""
         for reuse in (True, False, False):  # An idle runner or the fork server may exit while handling the request.
+            pool = await self._choose_pool(job)
             with disk.open_secrets_pipe(job) as secrets:
-                connection = self._runner_pool.submit(directory, secrets, reuse=reuse)
+                connection = pool.submit(directory, secrets, reuse=reuse)
             with contextlib.ExitStack() as cleanup:
                 cleanup.enter_context(connection)
-                reply = await self._wait_for_claim(directory, connection)
+                reply = await self._wait_for_claim(directory, pool, connection)
                 if (record := disk.parse_runner_record(reply)) is not None:
                     cleanup.pop_all()
-                    self._follow_runner(ref, record, connection)
+                    self._follow_runner(ref, record, pool, connection)
                     return
             if await asyncio.to_thread(disk.has_runner, directory):
                 return
         reason = reply.decode(errors="replace") or await asyncio.to_thread(disk.read_runner_log_tail, directory)
         raise OSError(f"the runner exited immediately: {reason or 'see the worker log'}")
 
-    async def _wait_for_claim(self, directory: Path, connection: socket.socket) -> bytes:
+    async def _wait_for_claim(self, directory: Path, pool: RunnerPool, connection: socket.socket) -> bytes:
         """Return a runner's first reply, which is empty if it exited without one."""
         try:
             async with asyncio.timeout(START_TIMEOUT_S):
                 return await _receive(connection)
         except TimeoutError:
-            self._runner_pool.kill()
+            pool.kill()
             runner = await asyncio.to_thread(disk.get_runner_or_block_start, directory)
             if runner.pid == 0 and await asyncio.to_thread(disk.read_exit_status, directory) is None:
                 raise OSError(f"the runner did not start within {START_TIMEOUT_S:g} s and was abandoned") from None

@@ -62,6 +62,7 @@ import time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import signal
+    from collections.abc import Callable
 else:
     import _signal as signal  # `signal` creates enums for all signal numbers, which takes a third of the startup time.
 if TYPE_CHECKING or __package__:
@@ -99,6 +100,7 @@ SMALL_BYTES = 64 * 1024
 END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent the exit report.
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
+ATTEMPT_VARIABLES = (b"WARRENER_", b"TRACEPARENT")  # How the variables begin that differ between equal jobs.
 SHELLS = ("sh", "ash", "bash", "dash", "ksh", "zsh")
 ERRNO_MESSAGES = {
     2: "there is no such file",
@@ -353,6 +355,8 @@ class JobRunner:
     """Runs one attempt, from reading its spec to writing its exit report."""
 
     _command_oom_score = b"500"  # The OOM killer should choose the command rather than its runner.
+    run_in_place: Callable[[dict[bytes, bytes]], None] | None = None
+    """Takes the place of executing the main command, in a process of `warrener.sdk.preload`. It never returns."""
 
     def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
         self._parts = {part: spec[name] for part, name in PARTS if name in spec}
@@ -581,6 +585,10 @@ class JobRunner:
             step = b"chdir"
             os.chdir(self._directory)
             step = b"command"
+            if self.run_in_place is not None and self._argv is self._parts["main"]:
+                self.run_in_place(
+                    {name: value for name, value in self._env.items() if name.startswith(ATTEMPT_VARIABLES)}
+                )
             if b"SSH_CLIENT" in self._env and self._env.get(b"SHLVL", b"0") == b"0":
                 self._env[b"SHLVL"] = b"1"  # Otherwise `bash -c` assumes that sshd has started it, and runs ~/.bashrc.
             execute(self._argv, self._env)

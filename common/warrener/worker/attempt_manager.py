@@ -282,8 +282,8 @@ class AttemptManager:
                 await requeue_deliveries([item.batch])
         if isinstance(reply, GrantedClaim):
             crash_point("worker.granted")
-            if reply.run_site is not None:
-                dispatch = dispatch.model_copy(update={"run_site": reply.run_site})
+            if reply.run_site is not None or reply.pickle_key:
+                dispatch = dispatch.model_copy(update={"run_site": reply.run_site, "pickle_key": reply.pickle_key})
             until_s = reply.claimed_s + dispatch.lease_s
             if self._leases.has_time_left(until_s, dispatch.lease_s):
                 return self._register_granted(dispatch, reply.token, until_s, stop)

@@ -59,7 +59,7 @@ _NOT_UPLOADED = "is not among the uploaded files, which are only those that the 
 _MAX_SUGGESTIONS = 2_000
 MAX_ARGUMENT_FILES = 1_000
 """A larger directory is not an input merely because a function gets its path, as it may be `/scratch`, for example."""
-_OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "npy", "arrow"})
+_OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "pickle", "npy", "pandas", "polars", "pyarrow"})
 """The tags of encoded values that contain no paths of the user; see `warrener.sdk.encoding`."""
 _MAX_PATH_LENGTH = 4_096
 

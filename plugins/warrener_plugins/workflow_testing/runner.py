@@ -190,7 +190,7 @@ class _ResultReader:
             with suppress(NotFoundError):
                 output = self._client.get_output(run, view.name)
         is_function = self._stubs.is_function(prefix + view.name)
-        decode = Decoder(ValueStore(self._site.get_run_dir(RunId(run)) / VALUES_DIR)).decode
+        decode = Decoder(ValueStore(self._site.get_run_dir(RunId(run)) / VALUES_DIR), trusts_all=True).decode
         members = [view] if view.items is None else [one for one in views if get_map_name(one.name) == view.name]
         return TaskResult(
             state=view.state.value,

@@ -33,7 +33,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import VALUES_DIR, SerializationError
 from warrener.sdk.job import decode_argument
-from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Encoder
+from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, hash_file
 from warrener.sdk.values import to_parameter
 from warrener.transfers.registry import TransferRegistry
@@ -271,14 +271,16 @@ class StubbingJobExecutor(JobExecutor):
         function = self._stubs.functions.get(get_map_name(name))
         arguments = await run_in_thread(
             lambda: {
-                key: decode_argument(function and inspect.unwrap(function), key, node, store)
+                key: decode_argument(function and inspect.unwrap(function), key, node, Decoder(store, trusts_all=True))
                 for key, node in spec.kwargs.items()
             }
         )
         value = await self._stubs.call(assignment, _locate_paths(arguments, inputs))
         output = await run_in_thread(_write_files, value, directory, spec.outputs)
         limit = INLINE_BYTES if name == get_map_name(name) else INLINE_ITEM_BYTES
-        return await run_in_thread(_encode, partial(Encoder(store).encode, limit=limit, name="result"), output)
+        return await run_in_thread(
+            _encode, partial(Encoder(store, pickle_key=dispatch.pickle_key).encode, limit=limit, name="result"), output
+        )
 
 
 class StubbingStageExecutor(StageExecutor):

@@ -371,7 +371,8 @@ class JobExecutor:
         def build() -> Job:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
             directory = self._files.get_job_dir(dispatch, spec)
-            return build_job(dispatch, command, directory, env, self._secrets_dir, site=self._files.host.site)
+            job = build_job(dispatch, command, directory, env, self._secrets_dir, site=self._files.host.site)
+            return replace(job, preload=self._functions.list_preloaded(dispatch, spec, job))
 
         if not spec.prefers_project_dir and spec.function is None and not spec.secrets:  # No file has to be read.
             return build()

@@ -4,8 +4,8 @@ A function job is an ordinary job whose command is `warrener.sdk.job`. The store
 upstream tasks below `.values/`, which it gets in the `support/` directory of its workspace. It writes all stored values
 of its result to `results/.values/` there, even those that it has only passed on, so its manifest is complete by itself.
 
-It also needs the workflow's code package, and this worker's copy of `warrener.sdk`, so that its environment does not
-need Warrener. A local job uses both in place. Any other job gets them as `support/code` and `support/sdk`.
+It also needs the workflow's code package, and this worker's `warrener.sdk` and cloudpickle, so that its environment
+needs neither. A local job uses both in place. Any other job gets them as `support/code` and `support/sdk`.
 """
 
 from __future__ import annotations
@@ -38,12 +38,13 @@ from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
 from warrener.sdk.storage import ValueStore, find_nested_references
-from warrener.targets.base import ContainerMount
+from warrener.targets.base import ContainerMount, Job
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.outcome import UsedFiles
+from warrener_services.job_submission.preloading import list_preloaded_modules
 from warrener_services.job_submission.url_inputs import replace_url_arguments
 
 PRIVATE_DIRECTORY_WARNING = (
@@ -91,12 +92,22 @@ class FunctionJobs:
             "is_item": dispatch.task_name.endswith("]"),
             "inputs": [name for name in spec.inputs if not is_url(name)],
             "outputs": spec.outputs,
+            "task": f"{dispatch.run}/{dispatch.task_name}",
+            "pickle_key": dispatch.pickle_key,
         }
         text = dump_json(request)
         parts = (text[start : start + _ENV_VALUE_CHARS] for start in range(0, len(text), _ENV_VALUE_CHARS))
         env = {**spec.env, **{f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}}
         argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(code["sdk"]))
         return spec.model_copy(update={"argv": argv, "env": env})
+
+    def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
+        """Return the `preload` of a job, which is None if it needs a new interpreter. This blocks."""
+        is_special = job.secrets or job.container or job.before or job.after or spec.setup or spec.modules
+        has_relative_path = any(path[:1] != "/" for path in job.env.get("PYTHONPATH", "/").split(":"))
+        if spec.function is None or not self._files.host.is_local or is_special or has_relative_path:
+            return None
+        return list_preloaded_modules(self.get_code_dirs(dispatch, spec)["code"], spec.function)
 
     def list_mounts(self, dispatch: Dispatch, spec: JobSpec) -> list[ContainerMount]:
         """Return the mounts for the paths that `build_command` gives to a job. A command needs none."""
@@ -285,8 +296,11 @@ def _check_not_stale(read: Iterable[Entry], upstream: FileView, dispatch: Dispat
 def _read_sdk() -> tuple[str, dict[str, bytes]]:
     """Return a directory name for the modules that function jobs import, and their source by path."""
     root = resources.files("warrener")
-    modules = {f"sdk/{file.name}": file.read_bytes() for file in (root / "sdk").iterdir() if file.name.endswith(".py")}
-    modules["__init__.py"] = (root / "__init__.py").read_bytes()
+    modules = {"warrener/__init__.py": (root / "__init__.py").read_bytes()}
+    for name, directory in (("warrener/sdk", root / "sdk"), ("fallback/cloudpickle", resources.files("cloudpickle"))):
+        modules |= {
+            f"{name}/{file.name}": file.read_bytes() for file in directory.iterdir() if file.name.endswith(".py")
+        }
     return f"sdk-{hashlib.sha256(repr(sorted(modules.items())).encode()).hexdigest()[:16]}", modules
 
 
@@ -296,7 +310,7 @@ def _install_sdk(directory: Path) -> None:
     if not store.contains(name):
         with store.create_staging_dir() as staging:
             for module, source in modules.items():
-                (path := Path(staging, "warrener", module)).parent.mkdir(parents=True, exist_ok=True)
+                (path := Path(staging, module)).parent.mkdir(parents=True, exist_ok=True)
                 with open_directory(path.parent) as dir_fd:
                     write_atomically(dir_fd, path.name, source, mode=0o666)
             store.commit(staging, name)

@@ -8,9 +8,11 @@ import enum
 import json
 import math
 import sys
+import threading
 import tracemalloc
 from dataclasses import dataclass, field
 from decimal import Decimal
+from fractions import Fraction
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -118,9 +120,9 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> ValueStore:
 
 
 def pass_on(value: Any, store: ValueStore, limit: int = INLINE_BYTES) -> Any:
-    report = build_success(Encoder(store).encode(value, limit), 0.0)
+    report = build_success(Encoder(store, pickle_key="own").encode(value, limit), 0.0)
     assert report.cause is None, report.message
-    return Decoder(store).decode(report.output)
+    return Decoder(store, pickle_key="own").decode(report.output)
 
 
 @given(value=VALUES, limit=st.sampled_from([200, 1_000, INLINE_BYTES]))
@@ -203,18 +205,33 @@ def test_large_values_are_written_without_a_copy_in_memory(store: ValueStore) ->
         tracemalloc.stop()
 
 
-def test_unsupported_value_is_reported_with_its_place(store: ValueStore) -> None:
-    @dataclass
-    class Local:
-        pass
+def test_any_other_value_is_pickled(store: ValueStore) -> None:
+    class Local(str):
+        __slots__ = ()
 
     cycle: list[Any] = []
     cycle.append(cycle)
+    counts = collections.defaultdict(lambda: 7)
+    text, function, counts = pass_on((Local("a"), lambda x: x + 1, counts), store)
+    assert (type(text), text, function(1), counts["new"]) == (Local, "a", 2, 7)
+    assert (found := pass_on(cycle, store))[0] is found
+    assert to_readable(Encoder(store).encode([Fraction(1, 3)])) == ["<fractions.Fraction>"]
+
+
+@pytest.mark.parametrize("limit", [10, INLINE_BYTES])
+@pytest.mark.parametrize("key", ["", "another"])
+def test_pickle_of_another_origin_needs_an_opt_in(store: ValueStore, monkeypatch, limit: int, key: str) -> None:
+    node = Encoder(store, pickle_key="theirs" if key else "").encode({"nested": [Fraction(1, 3)] * 3}, limit)
+    with pytest.raises(SerializationError, match="WARRENER_ALLOW_PICKLE=1"):
+        Decoder(store, pickle_key=key, trusted_dir=f"{store.directory}/code").decode(node)
+    monkeypatch.setenv("WARRENER_ALLOW_PICKLE", "1")
+    assert Decoder(store, pickle_key=key).decode(node) == {"nested": [Fraction(1, 3)] * 3}
+
+
+def test_unsupported_value_is_reported_with_its_place(store: ValueStore) -> None:
     for value, message in (
-        ({"a": [0, Box({1: object()})]}, r"result\['a'\]\[1\]\.content\[1\] has the type object, .*; convert it"),
+        ({"a": [0, Box({1: threading.Lock()})]}, r"result\['a'\]\[1\]\.content\[1\] has the type _thread.lock, which"),
         ([iter([])], r"result\[0\] has the type list_iterator.*convert it with list"),
-        (Local(), "cannot import the class .*Local; define it"),
-        (cycle, "result contains itself"),
     ):
         with pytest.raises(SerializationError, match=message):
             Encoder(store).encode(value, name="result")
@@ -278,6 +295,10 @@ def test_pandas_values_round_trip(store: ValueStore, limit: int) -> None:
     daily = frame.set_axis(pd.date_range("2026-01-01", periods=3, name="day"))
     for value in (frame, frame.iloc[:0], frame[[]], daily, frame.set_index(["zoned", "text"]), frame[["text", "text"]]):
         pd.testing.assert_frame_equal(pass_on(value, store, limit), value)
+    plain = pd.DataFrame({name: frame[name] for name in ("float", "nullable", "category", "zoned")})
+    assert '"pandas"' in json.dumps(Encoder(store).encode(plain, limit))  # This is the format Arrow.
+    pd.testing.assert_frame_equal(found := pass_on(plain, store, limit), plain, check_exact=True)
+    found.iloc[0] = found.iloc[2]  # It is writable.
     pd.testing.assert_series_equal(pass_on(daily["category"], store, limit), daily["category"])
     assert repr(pass_on(frame.to_dict("records"), store, limit)) == repr(frame.to_dict("records"))
 

@@ -49,8 +49,8 @@ async def read_run_result(
     """Return the Python value that a succeeded run's workflow returns.
 
     Large values are read in place if the server is on this host, and are downloaded otherwise. Files that tasks have
-    returned are then kept in a new temporary directory. Nothing from the server is unpickled, imported or called, so
-    the classes in the value must already be imported.
+    returned are then kept in a new temporary directory. Unless the server is the user's own on this host, or the user
+    allows pickles, nothing from it is unpickled, imported or called, so the classes in the value must be imported.
 
     Args:
         client: A connection to the run's server.
@@ -79,8 +79,13 @@ async def read_run_result(
     except TemplateError as error:
         raise SerializationError(f"the result of run {run} cannot be computed: {error}") from None
     if not any(iter_references(node)):
-        return Decoder(ValueStore(VALUES_DIR), may_import=False).decode_definition(node)
+        return _create_decoder(client, ValueStore(VALUES_DIR)).decode_definition(node)
     return await _decode_with_files(client, detail.id, node, package)
+
+
+def _create_decoder(client: RunReader, store: ValueStore) -> Decoder:
+    is_own = client._connection.is_local  # noqa: SLF001 - the jobs of such a server run as this user anyway
+    return Decoder(store, may_import=False, trusts_all=is_own)
 
 
 async def _get_result(client: RunReader, run: str, task: str) -> dict[str, Json]:
@@ -120,7 +125,7 @@ async def _decode_with_files(client: RunReader, run: str, node: Json, package: U
                 await _download(client, run, digest := get_digest(reference), directory)
                 await run_blocking(partial(_verify, store, reference))
                 kept.update([digest] if reference.get("format") == "file" else ())
-        return await run_blocking(partial(Decoder(store, may_import=False).decode_definition, node))
+        return await run_blocking(partial(_create_decoder(client, store).decode_definition, node))
     finally:
         _remove_values(directory, kept)
 

@@ -35,6 +35,7 @@ from warrener.api.tasks import (
     TaskSortOrder,
     TimedTaskList,
 )
+from warrener.api.workflows import WorkflowDetailView
 from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.run_files import RunFileApi
@@ -103,7 +104,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         If the gateway is overloaded, this method waits and retries.
 
         Args:
-            workflow: A `@workflow` function, the path of a YAML or Python file, a `WorkflowBuilder`, or a definition as
+            workflow: A `@workflow` function, the path of a YAML or Python file, or a definition as
                 a mapping. The code of a Python workflow is uploaded, and so are the files that a workflow reads from
                 its directory, if the workers cannot read that.
             params: The values of the workflow's parameters.
@@ -721,7 +722,7 @@ class AsyncRun:
     async def result(self, timeout: timedelta | float | None = None) -> Any:  # noqa: ASYNC109
         """Wait until the run has finished, and return its result.
 
-        If this handle comes from submitting a Python workflow, the result is the return value of the workflow function.
+        For a Python workflow, the result is the return value of the workflow function.
         Otherwise, it is the outputs of the tasks by name, as from `outputs`.
 
         Args:
@@ -734,16 +735,23 @@ class AsyncRun:
         """
         deadline_s = _compute_deadline(timeout)
         result = await self._wait_for_result(deadline_s, outputs=self._traced is None)
-        if result is None or result.state != RunState.SUCCEEDED:
-            if failure := build_run_error(await self._get_final_status(deadline_s)):
-                raise failure
-        elif result.outputs is not None:
-            return result.outputs
-        if self._traced is None:
-            return await self.outputs()
+        has_succeeded = result is not None and result.state == RunState.SUCCEEDED
+        if not has_succeeded and (failure := build_run_error(await self._get_final_status(deadline_s))):
+            raise failure
+        if self._traced is not None:
+            definition, package = self._traced.definition.definition, self._traced.package
+        elif self.new or "returns" not in (definition := await self._load_definition()):
+            return result.outputs if has_succeeded and result and result.outputs is not None else await self.outputs()
+        else:
+            package = None
         from warrener.client.endpoints.return_values import read_run_result
 
-        return await read_run_result(self._client, self.id, self._traced.definition.definition, self._traced.package)
+        return await read_run_result(self._client, self.id, definition, package)
+
+    async def _load_definition(self) -> dict[str, Json]:
+        run = await self._client.get_status(self.id, max_tasks=0)
+        get, path = self._client._get, build_path("workflows", run.workflow)  # noqa: SLF001 - this is the same client
+        return (await get(WorkflowDetailView, path, project=run.project, source_run=run.id)).definition or {}
 
     async def outputs(self) -> dict[str, Json]:
         """Return the outputs of the run's succeeded tasks, by task name."""

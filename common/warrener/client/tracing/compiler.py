@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from warrener.client.function_packages import build_function_package
+from warrener.client.function_packages import build_function_package, find_project_root
 from warrener.client.tracing.blind_spots import GlobalsSnapshot, watch_operands
 from warrener.client.tracing.errors import convert_user_error, get_code, locate_function
 from warrener.client.tracing.parameters import WorkflowParameter, list_parameters
@@ -58,6 +58,11 @@ class WorkflowCompiler:
         namespace = inspect.unwrap(self._workflow.function).__globals__
         return Path(file).absolute() if (file := namespace.get("__file__")) and Path(file).is_file() else None
 
+    @property
+    def directory(self) -> Path:
+        """The workflow's directory."""
+        return find_project_root(self.file)
+
     def declare_params(self) -> dict[str, ParamSpec]:
         """Return the parameters that the signature declares."""
         problems: list[ValidationProblem] = []
@@ -94,7 +99,7 @@ class WorkflowCompiler:
             "tasks": {name: task.fields for name, task in tasks.items()},
             **({} if returns is None else {"returns": returns}),
         }
-        problems, directory = list[ValidationProblem](), self.file.parent if self.file else Path.cwd()
+        problems, directory = list[ValidationProblem](), self.directory
         definition = inline_software_files(definition, ConfinedFileReader(directory), problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, lambda path: self._locate(tasks, path)))
@@ -139,7 +144,7 @@ class WorkflowCompiler:
         functions = _list_functions(tasks)
         if not functions and not tracer.constants.files:
             return None
-        packaged = build_function_package(functions, tracer.constants, entry=self.file)
+        packaged = build_function_package(functions, tracer.constants, entry=self.file, directory=self.directory)
         job_fields = {function: packaged.get_job_fields(function) for function in functions}
         for task in tasks.values():
             if task.function is not None:

@@ -31,6 +31,7 @@ class GrantedClaim:
     token: str
     claimed_s: float
     run_site: RunSite | None = None
+    pickle_key: str = ""
 
 
 @dataclass(slots=True, eq=False)
@@ -76,7 +77,9 @@ class AttemptClaimSender:
         for grant in reply.grants:
             pending = self._pending.get(grant.ref)
             if pending is not None and grant.seq in pending.sent_s and not pending.reply.done():
-                pending.reply.set_result(GrantedClaim(grant.token, pending.sent_s[grant.seq], grant.run_site))
+                pending.reply.set_result(
+                    GrantedClaim(grant.token, pending.sent_s[grant.seq], grant.run_site, grant.pickle_key)
+                )
         for rejection in reply.rejections:
             pending = self._pending.get(rejection.ref)
             if pending is not None and rejection.seq in pending.sent_s and not pending.reply.done():

@@ -21,7 +21,7 @@ from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, TaskState
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
-from warrener.sdk.encoding import VALUES_DIR, get_tag, iter_references, to_readable
+from warrener.sdk.encoding import VALUES_DIR, get_tag, to_readable
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -326,8 +326,8 @@ def print_task(task: TaskDetailView) -> None:
 
 
 def _format_table(output: Json) -> str:
-    """Format an output as pandas would, or return "" unless it is a frame or series that is not stored in files."""
-    if get_tag(output) not in ("pandas.DataFrame", "pandas.Series") or any(iter_references(output)):
+    """Format an output as pandas would, or return "" unless it is a frame in Arrow that is not stored in a file."""
+    if get_tag(output) != "pandas":
         return ""
     from warrener.sdk.serialization import Decoder
     from warrener.sdk.storage import ValueStore

@@ -7,6 +7,7 @@ from datetime import timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import get_run_shard
 from warrener.core.site_location import SiteLocation
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
@@ -89,8 +90,18 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
             tick.state.attempts.leases[row.ref] = tick.config.get_lease_expiry(row, tick.now)
         token = tick.config.keys.claims.token(claim.ref, message.worker, message.instance_id)
         run_site = get_cross_site_origin(tick, row, location)
+        is_job = row.kind == TaskKind.JOB
+        key = tick.config.keys.claims.pickle_key(row.project, row.owner or "", worker.pool) if is_job else ""
         replies.grants.append(
-            ClaimGrant(run=claim.run, n=claim.n, attempt=claim.attempt, token=token, seq=message.seq, run_site=run_site)
+            ClaimGrant(
+                run=claim.run,
+                n=claim.n,
+                attempt=claim.attempt,
+                token=token,
+                seq=message.seq,
+                run_site=run_site,
+                pickle_key=key,
+            )
         )
 
 

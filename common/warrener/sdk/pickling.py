@@ -1,0 +1,84 @@
+"""Passes the values that have no other format, such as a trained model, with cloudpickle.
+
+Unpickling runs code of the producer's choice, so a consumer must know who that is. A job therefore puts an HMAC in
+front of its pickles. The scheduler derives the key from the project, the run's owner and the worker's pool, so a job
+accepts exactly the pickles of jobs that have the same rights. The constants of a workflow are a part of its code, and
+need no HMAC. Services never use this module.
+"""
+
+from __future__ import annotations
+
+import importlib
+import io
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from warrener.sdk.conversion import find_object, get_module_name
+from warrener.sdk.encoding import SerializationError
+
+ALLOW_VARIABLE = "WARRENER_ALLOW_PICKLE"
+_MAC_BYTES = 32
+
+
+def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) -> bytes:
+    """Return the pickle of a value. `reduce` can override how any object in it is pickled.
+
+    Raises:
+        Exception: Whatever the value's classes raise.
+    """
+    script = get_module_name("__main__")
+
+    class Pickler(importlib.import_module("cloudpickle").Pickler):  # type: ignore[misc]
+        def reducer_override(self, item: Any) -> Any:
+            if item is os.environ or item is os.environb:  # A copy would store the user's secrets.
+                return getattr, (os, "environ" if item is os.environ else "environb")
+            if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
+                return find_object, (f"{script}:{item.__qualname__}",)
+            reduced = reduce(item)
+            return super().reducer_override(item) if reduced is NotImplemented else reduced
+
+    Pickler(buffer := io.BytesIO(), protocol=5).dump(value)
+    return buffer.getvalue()
+
+
+def sign(key: str, data: bytes | memoryview) -> bytes:
+    """Return the HMAC that precedes a pickle."""
+    import hmac
+
+    return hmac.digest(key.encode(), data, "sha256")
+
+
+def load(signed: bytes, key: str, *, is_trusted: bool) -> Any:
+    """Return the value of a pickle with its HMAC, if that is valid, or if the caller or the user trusts its origin.
+
+    Raises:
+        SerializationError: If the pickle is not accepted, or cannot be loaded here.
+    """
+    import hmac
+    import pickle
+
+    is_trusted = is_trusted or os.environ.get(ALLOW_VARIABLE, "").lower() in ("1", "true")
+    if not (
+        is_trusted or (key and hmac.compare_digest(signed[:_MAC_BYTES], sign(key, memoryview(signed)[_MAC_BYTES:])))
+    ):
+        raise SerializationError(
+            "the value is a pickle from another owner, worker pool or host, and loading it can run any code; "
+            f"if you trust its source, set {ALLOW_VARIABLE}=1 in the environment of the program or task that reads it"
+        )
+    script = get_module_name("__main__")
+
+    class Unpickler(pickle.Unpickler):
+        def find_class(self, module: str, name: str) -> Any:
+            return super().find_class("__main__" if module == script else module, name)
+
+    (file := io.BytesIO(signed)).seek(_MAC_BYTES)
+    try:
+        return Unpickler(file).load()
+    except Exception as error:
+        version = f"{sys.version_info[0]}.{sys.version_info[1]}"
+        raise SerializationError(
+            f"the pickled value cannot be loaded with the packages of this Python {version} "
+            f"({type(error).__name__}: {error}); use the same environment as the task that returned it"
+        ) from error

@@ -1,0 +1,80 @@
+"""Chooses the libraries that are imported once for many function jobs, which are then forked from that process.
+
+Two rules keep such a job equal to one in a new interpreter:
+
+* Only the imports count that precede all other code of the module and the function. That code could set
+  `OMP_NUM_THREADS`, or change the search path.
+* Only known libraries count. Importing one of them leaves no thread, connection or random generator that a fork would
+  break or duplicate, and reads nothing from the current directory. A job imports any other library itself.
+"""
+
+from __future__ import annotations
+
+import ast
+import pickletools
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from itertools import chain, takewhile
+from pathlib import Path
+
+from warrener.fs.python_imports import iter_imports, list_with_parents, parse_source
+from warrener.sdk.job import PICKLED_MODULE
+
+FORK_SAFE_PACKAGES = frozenset({
+    "Bio", "PIL", "h5py", "httpx", "joblib", "lxml", "networkx", "numpy", "pandas", "pyarrow", "pydantic", "requests",
+    "scipy", "skimage", "sklearn", "sqlalchemy", "statsmodels", "xarray", "yaml",
+    "asyncio", "csv", "dataclasses", "datetime", "decimal", "hashlib", "inspect", "pathlib", "random", "sqlite3",
+    "subprocess",
+})  # fmt: skip
+_DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+
+
+@lru_cache(maxsize=256)  # The name of a code directory is the digest of its content.
+def list_preloaded_modules(code_dir: Path, function: str) -> tuple[str, ...]:
+    """Return the modules to import ahead of the function `module:qualname`, in order. This blocks on disk I/O."""
+    module, _, name = function.partition(":")
+    found: list[str] = []
+    with suppress(OSError, ValueError, RecursionError):
+        if module == PICKLED_MODULE:  # Loading a function imports the modules that it names, before it can run.
+            opcodes = pickletools.genops((code_dir / module / name).read_bytes().partition(b"\n")[2])
+            found += (text for _, text, _ in opcodes if isinstance(text, str) and text in FORK_SAFE_PACKAGES)
+        else:
+            found += map(str, takewhile(bool, _iter_leading_imports(code_dir, module, name, set())))
+    safe = (name for name in found if name.partition(".")[0] in FORK_SAFE_PACKAGES)
+    return tuple(dict.fromkeys(name for name in safe if not _find_source(code_dir, name.partition(".")[0])))
+
+
+def _iter_leading_imports(code_dir: Path, module: str, function: str, seen: set[str]) -> Iterator[str | None]:
+    """Yield the installed modules that a module and its function import, and None where other code runs."""
+    for name in (name for name in list_with_parents(module) if name not in seen):
+        seen.add(name)
+        if (path := _find_source(code_dir, name)) is None:
+            yield name
+            continue
+        package = name if path.name == "__init__.py" else name.rpartition(".")[0]
+        body = parse_source(path.read_bytes()).body
+        called = [
+            node.body for node in body if isinstance(node, _DEFINITIONS) and (name, node.name) == (module, function)
+        ]
+        for statement in chain(body, *called[-1:]):
+            if isinstance(statement, (ast.Import, ast.ImportFrom)):
+                for imported in iter_imports(statement, package):
+                    yield from _iter_leading_imports(code_dir, imported, "", seen)
+            elif not _is_inert(statement):
+                yield None
+
+
+def _is_inert(statement: ast.stmt) -> bool:
+    """Return whether a statement is a definition or a docstring, names a constant, or is skipped in a job."""
+    match statement:
+        case ast.Expr(ast.Constant()) | ast.Assign([ast.Name()], ast.Constant()):
+            return True
+        case ast.If(test, _, []):
+            return ast.unparse(test) in ("__name__ == '__main__'", "TYPE_CHECKING")
+    return isinstance(statement, _DEFINITIONS)
+
+
+def _find_source(code_dir: Path, module: str) -> Path | None:
+    base = code_dir / module.replace(".", "/")
+    return next((path for path in (base / "__init__.py", base.with_name(f"{base.name}.py")) if path.is_file()), None)
