@@ -156,6 +156,7 @@ class RunStarter:
         *,
         is_target_chosen: bool = False,
         target_description: str = "",
+        supply_env: Callable[[str], None] = lambda _: None,
     ) -> None:
         """Create a starter.
 
@@ -166,7 +167,9 @@ class RunStarter:
             options: Further arguments for `Client.submit`.
             is_target_chosen: Whether the user has asked for the `target` in `options`.
             target_description: What messages call that target, instead of its name.
+            supply_env: Gives a run this command's variables, if the server has lost its own.
         """
+        self._supply_env = supply_env
         self._is_target_chosen, self._target_description = is_target_chosen, target_description
         self._follower, self._client, self._workflow, self._options = follower, follower.client, workflow, options
         self._identity = self._client.get_identity() if self._client.has_api_token else None
@@ -250,7 +253,7 @@ class RunStarter:
             if stopping:
                 notify("Stopping the running tasks. Press Ctrl-C again to exit at once.")
             for other in stopping:
-                self._client.get_run(other.id).wait()
+                self._wait_for_end(other.id)
                 with self._locks.exclusive():
                     if self._locks.get_follower(other.key) is Follower.GONE and self._is_interrupted(other):
                         self._locks.remove(other.key)
@@ -262,6 +265,10 @@ class RunStarter:
         else:
             reason = "another command is following it" if follower is Follower.LIVE else "it was started separately"
             notify(f"Run {run.id} continues, because {reason}. To stop it: warrener cancel {run.id}")
+
+    def _wait_for_end(self, run: str) -> RunDetailView:
+        self._supply_env(run)  # Its `finally` tasks may still have to start.
+        return self._client.get_run(run).wait()
 
     def _describe_target(self, name: str | None) -> str:
         description = self._target_description if name == self._options.get("target") else ""
@@ -283,7 +290,7 @@ class RunStarter:
         """Return whether a run of the same work has a result that no command has reported yet."""
         if run.state == RunState.CANCELLING:
             self._follower.notify(f"Waiting for run {run.id} to stop.")
-            run = self._client.get_run(run.id).wait()
+            run = self._wait_for_end(run.id)
         is_unreported = run.state == RunState.SUCCEEDED and self._locks.get_follower(run.key) is not Follower.UNKNOWN
         return not run.is_finished or is_interrupted(run) or is_unreported
 
@@ -388,6 +395,6 @@ class RunStarter:
             self._follower.notify(
                 f"Stopping run {run.id} of {run.workflow}, which an earlier command left unfinished in this directory."
             )
-            self._client.get_run(run.id).wait()
+            self._wait_for_end(run.id)
         for key in keys:
             self._locks.remove(key)

@@ -202,6 +202,7 @@ def _create_starter(
         options,
         is_target_chosen=connection.is_target_chosen,
         target_description=connection.target_description,
+        supply_env=connection.supply_env,
     )
 
 
