@@ -183,7 +183,7 @@ def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slu
 
 @pytest.mark.parametrize("target", ["slurm", CLUSTER])
 def test_run_keeps_its_target_for_commands_without_the_flag(project: Project, slurm: SlurmServer, target: str) -> None:
-    script = f'cd {project.directory}; echo "${{SLURM_JOB_ID:-local}}" >>starts; until [ -e go ]; do sleep 0.2; done'
+    script = f'echo "${{SLURM_JOB_ID:-local}}" >>{project.directory}/starts; sleep 600'
     project.write("w.yaml", tasks={"t": {"shell": script}})
 
     def wait_for_job(count: int) -> str:

@@ -32,7 +32,7 @@ def store_directory(site: SiteLayout, directory: Path, project: str = DEFAULT_PR
 def write_outputs(site: SiteLayout, files: TaskFiles | None, directory: Path) -> None:
     """Create the outputs of a stage task in a directory, given its `assignment.files`."""
     store = open_store(site, DEFAULT_PROJECT)
-    for entry in Manifest.from_bytes(store.read(files.outputs)) if files else ():
+    for entry in Manifest.from_bytes(store.read(files.outputs)) if files and files.outputs else ():
         path = directory / entry.path
         (path if entry.kind == "directory" else path.parent).mkdir(parents=True, exist_ok=True)
         if entry.kind == "file":

@@ -214,7 +214,7 @@ def run_command(
     command: Sequence[str], *, description: str, env: Mapping[str, str] | None = None, cwd: Path | None = None
 ) -> str:
     """Run a command and return its standard output. Raise `ServerError`, with its error output, if it fails."""
-    done = subprocess.run(command, env=env, cwd=cwd, capture_output=True, text=True, timeout=180, check=False)
+    done = subprocess.run(command, env=env, cwd=cwd, capture_output=True, errors="replace", timeout=180, check=False)
     if done.returncode:
         raise ServerError(f"{description} failed: {done.stderr.strip() or done.stdout.strip()}")
     return done.stdout
