@@ -60,7 +60,8 @@ class Scale:
 @task
 def draw(n: int) -> tuple:
     was_used, numpy.used = hasattr(numpy, "used") or "USED" in os.environ, os.environ.setdefault("USED", "1")
-    return was_used, gc.get_freeze_count() > 0, random.random(), float(numpy.random.rand())
+    is_preloaded = not any(item is vars(pandas) for item in gc.get_objects())  # The parent has frozen its objects.
+    return was_used, is_preloaded, random.random(), float(numpy.random.rand())
 
 @task
 def fit(scale: Scale, frame: pandas.DataFrame) -> tuple:

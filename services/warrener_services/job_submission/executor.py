@@ -185,6 +185,8 @@ class JobExecutor:
         await self._checkpoints.restore(assignment, report)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
+        if spec.function is not None:
+            job = replace(job, preload=await run_in_thread(self._functions.list_preloaded, dispatch, spec, job))
         if job.container is None:
             return job
         mounts = [*job.container.mounts, *mounts, *self._functions.list_mounts(dispatch, spec)]
@@ -371,8 +373,7 @@ class JobExecutor:
         def build() -> Job:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
             directory = self._files.get_job_dir(dispatch, spec)
-            job = build_job(dispatch, command, directory, env, self._secrets_dir, site=self._files.host.site)
-            return replace(job, preload=self._functions.list_preloaded(dispatch, spec, job))
+            return build_job(dispatch, command, directory, env, self._secrets_dir, site=self._files.host.site)
 
         if not spec.prefers_project_dir and spec.function is None and not spec.secrets:  # No file has to be read.
             return build()

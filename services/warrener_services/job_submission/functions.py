@@ -102,7 +102,7 @@ class FunctionJobs:
         return spec.model_copy(update={"argv": argv, "env": env})
 
     def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
-        """Return the `preload` of a job, which is None if it needs a new interpreter. This blocks."""
+        """Return the `preload` of a job with installed code, or None if it needs a new interpreter. This blocks."""
         is_special = job.secrets or job.container or job.before or job.after or spec.setup or spec.modules
         has_relative_path = any(path[:1] != "/" for path in job.env.get("PYTHONPATH", "/").split(":"))
         if spec.function is None or not self._files.host.is_local or is_special or has_relative_path:

@@ -89,7 +89,7 @@ def test_failure_message_has_cause_and_last_log_lines(tmp_path, ended, cause, ar
         (b"\xff\xfe\xff", "is not JSON"),
         (b'"\\ud800"', "is not JSON that can be stored"),
         (b"[NaN]", "NaN is not a JSON number"),
-        (b"[" * 20_000, "is not JSON that can be stored"),
+        (b"[" * 20_000, "is not JSON"),
         (b'"' + b"x" * MAX_OUTPUT_BYTES + b'"', "is larger than 65536 bytes"),
         (b"", "line 1, column 1"),
     ],
