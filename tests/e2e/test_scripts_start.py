@@ -34,6 +34,7 @@ def environments(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_script_prints_help_in_fresh_clone(script: str, environments: Path, tmp_path: Path) -> None:
     for name in ("benchmarks", "docs", "tests"):

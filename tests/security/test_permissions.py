@@ -350,6 +350,7 @@ async def test_status_for_each_session(site: TwoProjects, case: Case) -> None:
     await check_case(site, case, site.sessions)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", MATRIX, ids=str)
 async def test_status_for_each_token(site: TwoProjects, case: Case) -> None:
     await check_case(site, case, site.tokens)
