@@ -8,6 +8,7 @@ EXCEPTIONS = {
     "warrener.__main__": "It is run with `python -m warrener`.",
     "warrener.replay": "It is an app that users start by its module name.",
     "warrener.targets.fork_server": "It is started as a separate process.",
+    "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
     "warrener.targets.container_runner": "The runner imports it as a top-level module.",
     "warrener.db.migrations.env": "Alembic loads it.",
     "warrener.db.backup": "Only the `db` package knows the database products.",

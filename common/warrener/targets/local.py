@@ -71,7 +71,7 @@ class RunnerPool:
     """
 
     def __init__(self, attempts: Path, command: Sequence[str] = (), env: Mapping[str, str] | None = None) -> None:
-        self._command = command or (sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(attempts))
+        self._attempts, self._command = attempts, command
         # A Python from a module needs this variable. The worker's others may contain passwords.
         self._env = env or {name: os.environ[name] for name in os.environ.keys() & {"LD_LIBRARY_PATH"}}
         self._errors = [(os.POSIX_SPAWN_DUP2, 1, 2)] if command else []  # The jobs report those of their imports.
@@ -172,13 +172,14 @@ class RunnerPool:
 
     def _spawn_server(self) -> socket.socket:
         self._reap()
+        command = self._command or (sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(self._attempts))
         parent_socket, child_socket = (socket.socket(fileno=end) for end in system.create_message_sockets())
         weakref.finalize(self, parent_socket.close)
         with child_socket:
             parent_socket.setblocking(False)
             pid = os.posix_spawn(
-                shutil.which(self._command[0], path=self._env.get("PATH")) or self._command[0],
-                [*self._command],
+                shutil.which(command[0], path=self._env.get("PATH")) or command[0],
+                [*command],
                 self._env,
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),

@@ -19,6 +19,7 @@ from itertools import chain, takewhile
 from pathlib import Path
 
 from warrener.fs.python_imports import iter_imports, list_with_parents, parse_source
+from warrener.fs.safe_io import read_regular_file
 from warrener.sdk.job import PICKLED_MODULE
 
 FORK_SAFE_PACKAGES = frozenset({
@@ -27,6 +28,7 @@ FORK_SAFE_PACKAGES = frozenset({
     "asyncio", "csv", "dataclasses", "datetime", "decimal", "hashlib", "inspect", "pathlib", "random", "sqlite3",
     "subprocess",
 })  # fmt: skip
+_MAX_FILE_BYTES = 4 * 1024 * 1024
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
@@ -37,7 +39,9 @@ def list_preloaded_modules(code_dir: Path, function: str) -> tuple[str, ...]:
     found: list[str] = []
     with suppress(OSError, ValueError, RecursionError):
         if module == PICKLED_MODULE:  # Loading a function imports the modules that it names, before it can run.
-            opcodes = pickletools.genops((code_dir / module / name).read_bytes().partition(b"\n")[2])
+            opcodes = pickletools.genops(
+                read_regular_file(code_dir / module / name, _MAX_FILE_BYTES).partition(b"\n")[2]
+            )
             found += (text for _, text, _ in opcodes if isinstance(text, str) and text in FORK_SAFE_PACKAGES)
         else:
             found += map(str, takewhile(bool, _iter_leading_imports(code_dir, module, name, set())))
@@ -53,7 +57,7 @@ def _iter_leading_imports(code_dir: Path, module: str, function: str, seen: set[
             yield name
             continue
         package = name if path.name == "__init__.py" else name.rpartition(".")[0]
-        body = parse_source(path.read_bytes()).body
+        body = parse_source(read_regular_file(path, _MAX_FILE_BYTES)).body
         called = [
             node.body for node in body if isinstance(node, _DEFINITIONS) and (name, node.name) == (module, function)
         ]

@@ -12,7 +12,7 @@ from sqlalchemy import Engine, event, update
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from tests.support.gateway import WORKFLOW, set_run_state
-from warrener.api.runs import RunResult
+from warrener.api.runs import RunResult, SubmittedRun
 from warrener.client.async_client import AsyncClient
 from warrener.client.function_calls import RemoteFunction
 from warrener.core.errors import ConflictError, GatewayUnavailableError
@@ -74,7 +74,8 @@ async def insert_succeeded_run(store: Store, size: int) -> str:
 
 
 async def test_result_takes_two_statements(client: AsyncClient, store: Store) -> None:
-    run, statements = await client.get_run(await insert_succeeded_run(store, 30)), []
+    submitted = SubmittedRun(id=await insert_succeeded_run(store, 30), key="k", new=True)
+    run, statements = client._create_handle(submitted), []
 
     def record(_connection, _cursor, statement, parameters, *_) -> None:
         if run.id in str(parameters):

@@ -22,7 +22,7 @@ def fsync(descriptor):
         raise OSError(5, "Input/output error")
 os.fsync = fsync
 fork_server.runner.MIN_SYNCED_DURATION_S = {long_s}
-fork_server.serve(_socket.socket(fileno=0))
+fork_server.serve(_socket.socket(fileno=0), None, lambda: True)
 """
 ATTEMPT, OUT = f"attempts/{REF.file_name}", f"out/{REF.file_name}"
 

@@ -23,7 +23,7 @@ import fork_server
 def claim_attempt():
     raise ValueError("no such luck")
 fork_server.runner.claim_attempt = claim_attempt
-fork_server.serve(_socket.socket(fileno=0))
+fork_server.serve(_socket.socket(fileno=0), None, lambda: True)
 """
 
 

@@ -143,7 +143,6 @@ def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Load
     names = {*built.package.modules}
     assert {
         built.get_job_fields(inner)["function"].replace(":", "/"),
-        "cloudpickle/__init__.py",
         "lab/maths.py",
     } <= names
 

@@ -10,6 +10,7 @@ import pytest
 from warrener import replay as app
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import MAX_PROBLEMS
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.wfformat import RecordedExecution, WfFormatTask, build_replay_workflow, parse_execution
 
 
@@ -71,7 +72,7 @@ def test_either_parents_or_children_define_dependency(side: str) -> None:
 
 def test_replay_task_waits_in_worker_for_scaled_run_time() -> None:
     workflow = build_replay_workflow(read(DIAMOND), time_scale=0.1)
-    definition = workflow.parse()
+    definition = WorkflowDefinition.parse(workflow)
     assert definition.name == "montage-0-5"
     assert definition.definition["tasks"]["b"] == {
         "expected_duration": 0.25, "call": {"function": "replay.wait", "args": {"seconds": 0.25}}, "needs": ["a"],
@@ -81,31 +82,31 @@ def test_replay_task_waits_in_worker_for_scaled_run_time() -> None:
 
 
 def test_real_replay_runs_sleep_processes() -> None:
-    tasks = build_replay_workflow(read(DIAMOND), real=True, name="again").parse().definition["tasks"]
+    tasks = build_replay_workflow(read(DIAMOND), real=True, name="again")["tasks"]
     assert tasks["b"]["argv"] == ["sleep", "2.500000"]
     assert tasks["b"]["expected_duration"] == 2.5
 
 
 def test_tiny_time_scale_does_not_produce_scientific_notation() -> None:
-    tasks = build_replay_workflow(read(DIAMOND), real=True, time_scale=1e-9).definition()["tasks"]
+    tasks = build_replay_workflow(read(DIAMOND), real=True, time_scale=1e-9)["tasks"]
     assert tasks["d"]["argv"] == ["sleep", "0.000000"]
 
 
 def test_every_id_gets_unique_task_name() -> None:
     ids = ["a b", "a-b", "a/b", "ümlaut", "!!!", "-x-", "x" * 300, "x" * 299, "plain"]
-    workflow = build_replay_workflow(read(document(*((item, []) for item in ids)))).definition()
+    workflow = build_replay_workflow(read(document(*((item, []) for item in ids))))
     assert list(workflow["tasks"])[:6] == ["a-b-2", "a-b", "a-b-3", "mlaut", "task", "x"]
     assert len(workflow["tasks"]) == len(ids)
     assert workflow["tasks"]["a-b-2"]["description"] == "a b"
     assert "description" not in workflow["tasks"]["plain"]
-    assert build_replay_workflow(read(document(*((item, []) for item in ids)))).parse().task_names == tuple(
-        workflow["tasks"]
-    )
+    assert WorkflowDefinition.parse(
+        build_replay_workflow(read(document(*((item, []) for item in ids))))
+    ).task_names == tuple(workflow["tasks"])
 
 
 @pytest.mark.parametrize(("text", "name"), [("", "replay"), ("!!", "replay"), ("A" * 99, "a" * 64), ("ä-b", "b")])
 def test_workflow_name_is_made_valid(text: str, name: str) -> None:
-    assert build_replay_workflow(read(document(("a", [])) | {"name": text})).parse().name == name
+    assert WorkflowDefinition.parse(build_replay_workflow(read(document(("a", [])) | {"name": text}))).name == name
 
 
 # ── Invalid input ──

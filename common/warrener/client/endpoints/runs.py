@@ -60,7 +60,7 @@ from warrener.client.requests import (
     validate_run_request,
 )
 from warrener.client.responses import build_run_error, parse_view
-from warrener.core.errors import UnavailableError
+from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
@@ -73,6 +73,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 RunHandle = TypeVar("RunHandle", bound=TableRow)
 """The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""
+
+
+class _FoundRun(SubmittedRun):
+    """A run that the client has not submitted, so that it does not know the definition."""
 
 
 class HasRunId(Protocol):
@@ -203,7 +207,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             ConflictError: If several runs match the prefix.
         """
         found = await self.get_status(run, max_tasks=0)
-        return self._create_handle(SubmittedRun(id=found.id, key=found.key, new=False))
+        return self._create_handle(_FoundRun(id=found.id, key=found.key, new=False))
 
     async def get_archived_run(self, run: str) -> ArchivedRunView:
         """Return the workflow and the final state of an archived or purged top-level run, given its full ID.
@@ -645,6 +649,7 @@ class AsyncRun:
         traced: LoadedWorkflow | None = None,
     ) -> None:
         self._client, self._connection, self._traced = client, connection, traced
+        self._is_found = isinstance(run, _FoundRun)
         self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
 
     def __repr__(self) -> str:
@@ -740,7 +745,7 @@ class AsyncRun:
             raise failure
         if self._traced is not None:
             definition, package = self._traced.definition.definition, self._traced.package
-        elif self.new or "returns" not in (definition := await self._load_definition()):
+        elif not self._is_found or "returns" not in (definition := await self._load_definition()):
             return result.outputs if has_succeeded and result and result.outputs is not None else await self.outputs()
         else:
             package = None
@@ -751,7 +756,10 @@ class AsyncRun:
     async def _load_definition(self) -> dict[str, Json]:
         run = await self._client.get_status(self.id, max_tasks=0)
         get, path = self._client._get, build_path("workflows", run.workflow)  # noqa: SLF001 - this is the same client
-        return (await get(WorkflowDetailView, path, project=run.project, source_run=run.id)).definition or {}
+        try:
+            return (await get(WorkflowDetailView, path, project=run.project, source_run=run.id)).definition or {}
+        except NotFoundError:
+            return {}
 
     async def outputs(self) -> dict[str, Json]:
         """Return the outputs of the run's succeeded tasks, by task name."""

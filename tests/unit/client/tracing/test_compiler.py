@@ -27,6 +27,7 @@ from warrener import File, InvalidWorkflowError, branch, shell, task, workflow
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.sdk.job import decode_argument
 from warrener.sdk.options import TaskOptions, WorkflowOptions
+from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import ValueStore
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.json_schema import build_json_schema
@@ -191,7 +192,7 @@ def test_workflow_options_become_fields() -> None:
         "params": {"day": "{{ logical | date }}"},
     }
     assert definition["concurrency"] == {"key": "daily_sales", "max": 1}
-    assert definition["directory"] == str(Path(examples.__file__).resolve().parent)
+    assert definition["directory"] == str(Path(examples.__file__).resolve().parents[2])  # It has pyproject.toml.
 
     def report(year: int, region: str) -> None:
         echo([year, region])
@@ -301,7 +302,7 @@ def test_text_is_data_whether_it_is_a_constant_or_a_parameter(text: str) -> None
         (lambda: add_two(1, 2), "add_two: too many positional arguments"),
         (lambda: add.map([1], a=1, b=1), "add: no parameter is left"),
         (lambda: add.map("abc"), "add: map takes a list of items"),
-        (lambda: echo([object()]), r"echo: the argument value\[0\] has the type object"),
+        (lambda: echo([iter([])]), r"echo: the argument value\[0\] has the type list_iterator"),
         (lambda: echo(add), r"echo: add is passed without being called"),
         (lambda: add.options(needs=add)(1), "add: needs= takes the results of tasks"),
         (lambda: add.options(inputs="{c}.csv")(1), r"add: there is no value for \{c\}"),
@@ -405,4 +406,6 @@ def test_unannotated_parameter_of_a_deployed_workflow_stays_json_as_in_a_single_
 
     for job in compile_body(body)["tasks"].values():
         (node,) = job["kwargs"].values()
-        assert decode_argument(typed, "a", {**node, "value": "2026-12-01"}, ValueStore(tmp_path)) == "2026-12-01"
+        assert (
+            decode_argument(typed, "a", {**node, "value": "2026-12-01"}, Decoder(ValueStore(tmp_path))) == "2026-12-01"
+        )
