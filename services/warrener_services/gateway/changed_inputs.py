@@ -69,7 +69,8 @@ async def find_changed_inputs(gateway: GatewayContext, run: RunRow, env_id: str 
     """
     await check_definition(gateway, run)
     root, checks = await gateway.read(lambda tx: (_get_root(tx, run), [*_iter_checks(tx, run)]))
-    env_id = env_id if env_id and root.env_id and (root.waits_for_env or root.is_finished) else root.env_id
+    is_lost = bool(root.env_id and gateway.local_server and not gateway.local_server.has_env(root.env_id))
+    env_id = env_id if env_id and root.env_id and (is_lost or root.is_finished) else root.env_id
     queues = sorted({check.task_queue for check in checks if check.task_queue})
     fallback = local if (local := get_job_queue(None)) in queues or gateway.local_server or not queues else queues[0]
     groups: dict[tuple[str, object], list[_Check]] = defaultdict(list)

@@ -97,6 +97,9 @@ class LocalServer(Protocol):
     def has_scheduler(self) -> bool:
         """Whether the process also runs a scheduler and workers. A read-only server does not."""
 
+    def has_env(self, env_id: str) -> bool:
+        """Return whether the server has the variables of a command. It loses them when it restarts."""
+
     def open_ui_socket(self, settings: Settings) -> AbstractContextManager[socket.socket | None]:
         """Listen for browsers, like `warrener.runtime.ui_address.open_ui_socket`."""
 

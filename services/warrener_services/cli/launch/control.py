@@ -182,6 +182,9 @@ class ControlServer:
             for client in (*self._clients, *self._watchers):
                 loop.remove_reader(client.socket.fileno())
 
+    def has_env(self, env_id: str) -> bool:
+        return self.envs is not None and self.envs.find(env_id) is not None
+
     async def examine_jobs(
         self, targets: TargetWorkers, task_queue: str, env_id: str | None, request: RunFileRequest
     ) -> RunFileResponse:
