@@ -204,7 +204,7 @@ def test_run_keeps_its_target_for_commands_without_the_flag(project: Project, sl
     assert "\ntarget " in project.run("warrener", "status", "last")
     with project.start("warrener", "run", "w.yaml") as command:
         try:
-            assert any("Resuming run" in line for line in command.stdout)
+            assert command.stdout.readline().startswith("Resuming run")
             assert is_running(job)
         finally:
             command.send_signal(signal.SIGINT)

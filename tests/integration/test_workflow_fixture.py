@@ -80,7 +80,8 @@ def project(tmp_path):
     return tmp_path
 
 
-def test_python_workflow_runs_with_stubs(run_workflow, project):
+def test_python_workflow_runs_with_stubs(run_workflow, project, monkeypatch):
+    monkeypatch.delitem(sys.modules, "etl", raising=False)  # Another test may have loaded a file of this name.
     reports = []
 
     def load(values, report=None):

@@ -127,7 +127,7 @@ class WorkflowTestRunner:
     def _compile(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
         compiler = WorkflowCompiler(workflow)
         compiled = compiler.compile(params)
-        fields = set_directory(compiled.definition, self._root if compiler.file is None else compiler.file.parent)
+        fields = set_directory(compiled.definition, self._root if compiler.file is None else compiler.directory)
         definition = WorkflowDefinition.parse(fields, locate=compiled.locate)
         return _Workflow(definition.definition, compiled.params, compiled.package, compiled.functions)
 
