@@ -351,7 +351,12 @@ async def test_status_for_each_session(site: TwoProjects, case: Case) -> None:
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("case", MATRIX, ids=str)
+@pytest.mark.parametrize("case", READS, ids=str)
+async def test_status_of_a_read_for_each_token(site: TwoProjects, case: Case) -> None:
+    await check_case(site, case, site.tokens)
+
+
+@pytest.mark.parametrize("case", [case for case in MATRIX if case not in READS], ids=str)  # Some need the one before.
 async def test_status_for_each_token(site: TwoProjects, case: Case) -> None:
     await check_case(site, case, site.tokens)
 
