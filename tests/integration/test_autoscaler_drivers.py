@@ -281,7 +281,7 @@ async def test_children_of_timed_out_command_are_killed(tmp_path: Path, waits: s
     async def gone() -> bool:
         try:
             return "\nState:\tZ" in Path(f"/proc/{pid}/status").read_text()
-        except FileNotFoundError:
+        except (FileNotFoundError, ProcessLookupError):
             return True
 
     await wait_until(gone)
