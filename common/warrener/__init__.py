@@ -2,7 +2,7 @@
 
 This package exports the public Python API:
 
-    from warrener import task, workflow     # write workflows as Python functions, with `shell` and `branch`
+    from warrener import task, workflow     # write workflows as Python functions, with `shell` for commands
     from warrener import Client             # submit workflows and monitor their runs
     from warrener import Worker             # register functions for `call` tasks
 
@@ -35,19 +35,22 @@ if TYPE_CHECKING:
         UnavailableError,
         WarrenerError,
     )
-    from warrener.sdk.decorators import branch, shell, task, workflow
+    from warrener.sdk.decorators import shell, task, workflow
+    from warrener.sdk.futures import CancelledError, Future, approve, as_completed, current_run, now, sleep, wait_for
     from warrener.sdk.options import Dataset, File
     from warrener.sdk.progress import last_progress, progress
     from warrener.worker.functions.worker import Worker
 
 __all__ = [
     "AsyncClient",
+    "CancelledError",
     "Client",
     "ClientClosedError",
     "ConflictError",
     "Dataset",
     "File",
     "ForbiddenError",
+    "Future",
     "GatewayUnavailableError",
     "InvalidRequestError",
     "InvalidSettingsError",
@@ -62,11 +65,16 @@ __all__ = [
     "UnavailableError",
     "WarrenerError",
     "Worker",
-    "branch",
+    "approve",
+    "as_completed",
+    "current_run",
     "last_progress",
+    "now",
     "progress",
     "shell",
+    "sleep",
     "task",
+    "wait_for",
     "workflow",
 ]  # fmt: skip
 
@@ -75,7 +83,11 @@ _EXPORT_MODULES = {
     "Client": "warrener.client.sync_client",
     "RunRequest": "warrener.api.runs",
     "Worker": "warrener.worker.functions.worker",
-    **dict.fromkeys(("branch", "shell", "task", "workflow"), "warrener.sdk.decorators"),
+    **dict.fromkeys(("shell", "task", "workflow"), "warrener.sdk.decorators"),
+    **dict.fromkeys(
+        ("CancelledError", "Future", "approve", "as_completed", "current_run", "now", "sleep", "wait_for"),
+        "warrener.sdk.futures",
+    ),
     **dict.fromkeys(("Dataset", "File"), "warrener.sdk.options"),
     **dict.fromkeys(("last_progress", "progress"), "warrener.sdk.progress"),
     **dict.fromkeys(

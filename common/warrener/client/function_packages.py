@@ -24,7 +24,6 @@ import warnings
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import cache, partial
 from pathlib import Path
@@ -39,7 +38,8 @@ from warrener.core.json_utils import Json
 from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
 from warrener.sdk import pickling
 from warrener.sdk.conversion import get_module_name
-from warrener.sdk.job import ORIGINS_FILE, PICKLED_MODULE
+from warrener.sdk.decorators import DecoratedFunction
+from warrener.sdk.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
 from warrener.sdk.serialization import get_class_tag
 from warrener.sdk.storage import ConstantStore
 
@@ -85,66 +85,74 @@ _CLOCK_SKEW_S = 60.0
 _FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
-@dataclass(frozen=True)
 class FunctionPackage:
-    """The code of a Python workflow. Set the workflow's `code` to `package.code`, and upload `package`."""
-
-    package: Upload
-    _job_fields: Mapping[int, dict[str, Json]]
-
-    def get_job_fields(self, function: Function) -> dict[str, Json]:
-        """Return the fields `function` and `fingerprint` of a job that calls one of the packaged functions."""
-        return dict(self._job_fields[id(function)])
-
-
-def build_function_package(
-    functions: Iterable[Function],
-    constants: ConstantStore | None = None,
-    *,
-    entry: Path | None = None,
-    directory: Path | None = None,
-) -> FunctionPackage:
-    """Package the code that some functions need.
+    """Collects the code that a function needs.
 
     Args:
-        functions: The functions that jobs call: plain ones, or wrappers with `__wrapped__`. The job calls whatever the
-            module has under the function's name, with keyword arguments.
-        constants: The large constants from `warrener.sdk.values.build_argument`.
+        function: A workflow or a plain function. A job calls whatever its module has under its name.
         entry: The workflow's file, if it has one.
         directory: The workflow's directory. The default is that of `entry`, or the current one.
 
+    Attributes:
+        name: The field `function` of a job that calls it.
+
     Raises:
-        InvalidRequestError: If a function cannot be packaged, or if its file has changed since it was imported.
+        InvalidRequestError: If the function cannot be packaged, or if a file has changed since it was imported.
     """
-    functions, directory = [*functions], directory or (Path.cwd() if entry is None else entry.absolute().parent)
-    names = {id(function): _get_import_name(function) for function in functions}
-    pickles = {id(function): _pickle(function) for function in functions if names[id(function)] is None}
-    locate = cache(partial(_locate_module, directory if entry is None else entry.absolute().parent))
-    start = dict(_iter_start_files([f for f in functions if names[id(f)] is not None], entry, locate))
-    try:
-        modules = find_modules(start, locate, [name for _, used in pickles.values() for name in used])
-        data = dict(_iter_package_files(modules, directory))
-        paths = {_get_archive_name(name, module): module for name, module in modules.items()}
-        files = {name: path.read_bytes() for name, path in data.items() if name not in paths}
-    except OSError as error:
-        raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
-    for name, module in modules.items():
-        _check_unchanged(name, module)
-    fingerprints, job_fields = _Fingerprints(modules, dict(files)), dict[int, dict[str, Json]]()
-    for key, import_name in names.items():
-        if import_name is not None:
-            job_fields[key] = {"function": import_name, "fingerprint": fingerprints.for_name(import_name)}
-            continue
-        content, used = pickles[key]
-        digest = hashlib.sha256(content).hexdigest()
-        files[f"{PICKLED_MODULE}/f{digest}"] = content
-        job_fields[key] = {"function": f"{PICKLED_MODULE}:f{digest}", "fingerprint": fingerprints.for_imports(used)}
-    sources = data | {name: module.path for name, module in paths.items()}
-    origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
-    files |= {name: module.source for name, module in paths.items()} | {ORIGINS_FILE: json.dumps(origins).encode()}
-    files |= constants.files if constants else {}
-    interpreter = f"{socket.gethostname()}:{sys.executable}"
-    return FunctionPackage(Upload.from_contents(files, python=interpreter), job_fields)
+
+    def __init__(self, function: Function, *, entry: Path | None = None, directory: Path | None = None) -> None:
+        directory = directory or (Path.cwd() if entry is None else entry.absolute().parent)
+        name, self._files, used = _get_import_name(function), dict[str, bytes](), set[str]()
+        locate = cache(partial(_locate_module, directory if entry is None else entry.absolute().parent))
+        start = dict(_iter_start_files([function] if name else [], entry, locate))
+        if name is None:
+            content, used = _pickle(function)
+            file = f"{get_python_tag()}_f{hashlib.sha256(content).hexdigest()}"
+            name, self._files[f"{PICKLED_MODULE}/{file}"] = f"{PICKLED_MODULE}:{file}", content
+        self.name = name
+        try:
+            self._modules = modules = find_modules(start, locate, used)
+            data = dict(_iter_package_files(modules, directory))
+            paths = {_get_archive_name(name, module): module for name, module in modules.items()}
+            files = {name: path.read_bytes() for name, path in data.items() if name not in paths}
+        except OSError as error:
+            raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
+        for name, module in modules.items():
+            _check_unchanged(name, module)
+        self._fingerprints = _Fingerprints(modules, files)
+        sources = data | {name: module.path for name, module in paths.items()}
+        origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
+        self._files |= files | {name: module.source for name, module in paths.items()}
+        self._files[ORIGINS_FILE] = json.dumps(origins).encode()
+
+    def list_decorated(self) -> list[DecoratedFunction[..., Any]]:
+        """Return the tasks and workflows at the top level of the packaged modules that have been imported."""
+        loaded = filter(None, map(_get_loaded_module, self._modules))
+        found = (item for module in loaded for item in [*vars(module).values()] if isinstance(item, DecoratedFunction))
+        return [*dict.fromkeys(found)]
+
+    def list_keywords(self) -> list[dict[str, Any]]:
+        """Return each keyword argument in the packaged modules that is a literal `pip` or `conda`."""
+        found = []
+        for node in (node for tree in self._fingerprints.trees.values() for node in ast.walk(tree)):
+            if isinstance(node, ast.keyword) and node.arg in ("pip", "conda"):
+                with suppress(ValueError):
+                    found.append({node.arg: ast.literal_eval(node.value)})
+        return found
+
+    def build(self, constants: ConstantStore | None = None, software: Mapping[str, Json] | None = None) -> Upload:
+        """Return the package, with some large constants and with the contents of some requirements files."""
+        decorated = (
+            f"{name}:{node.name}"
+            for name, tree in self._fingerprints.trees.items()
+            for node in tree.body
+            if isinstance(node, _FUNCTION_NODES) and node.decorator_list
+        )
+        fingerprints = {name: self._fingerprints.for_name(name) for name in decorated}
+        fingerprints[""] = self._fingerprints.for_imports(self._modules)
+        catalog = json.dumps({"fingerprints": fingerprints, "software": software or {}}, sort_keys=True).encode()
+        files = self._files | {CATALOG_FILE: catalog} | (constants.files if constants else {})
+        return Upload.from_contents(files, python=f"{socket.gethostname()}:{sys.executable}")
 
 
 def _get_import_name(function: Function) -> str | None:
@@ -262,7 +270,7 @@ def _is_package_data(path: Path, name: str) -> bool:
     return not is_large and path.suffix not in (".pyc", ".ipynb")
 
 
-# ── Making sure that the package has the code that was traced ────────────────────────────────────────────────
+# ── Making sure that the package has the code that was imported ────────────────────────────────────────────────
 
 
 def _get_loaded_module(name: str) -> types.ModuleType | None:
@@ -352,12 +360,8 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
             and "<" not in item.__qualname__
         ):
             used.add(item.__module__ or "")  # It is pickled by reference.
-        elif (
-            type(item).__module__ == "warrener.sdk.decorators"
-            and hasattr(item, "function")
-            and not _get_import_name(item.function)
-        ):
-            return type(item), (item.function, {})  # A task is normally pickled by its name, which the job lacks.
+        elif isinstance(item, DecoratedFunction):
+            used.add(item.__module__)
         return NotImplemented
 
     dump = partial(pickling.dump, reduce=reduce)
@@ -368,7 +372,7 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
                 dump(item)
                 classes[name] = item
     try:
-        return f"{sys.version_info[0]}.{sys.version_info[1]}\n".encode() + dump((function, classes)), used
+        return dump((function, classes)), used
     except Exception as error:
         raise InvalidRequestError(
             f"the function {getattr(function, '__name__', function)} cannot be sent to a worker: {error}; create "
@@ -390,7 +394,7 @@ class _Fingerprints:
 
     def __init__(self, modules: Mapping[str, LocalModule], data_files: Mapping[str, bytes]) -> None:
         self._modules = modules
-        self._trees = {name: parse_source(module.source) for name, module in modules.items()}
+        self.trees = {name: parse_source(module.source) for name, module in modules.items()}
         self._dump, self._checked = cache(ast.dump), set[frozenset[ast.stmt]]()
         # The files include the modules of a package that nothing imports by name.
         is_dynamic = any(_DYNAMIC_IMPORT_PATTERN.search(module.source) for module in modules.values())
@@ -411,7 +415,7 @@ class _Fingerprints:
 
     def _compute(self, functions: Mapping[str, str], imports: Iterable[str]) -> str:
         covered, pending = dict[str, list[ast.stmt]](), [*imports]
-        for name, tree in self._trees.items():
+        for name, tree in self.trees.items():
             if name in functions or any(isinstance(node, ast.ClassDef) for node in tree.body):
                 covered[name] = _select_statements(tree, functions.get(name))
                 package = name if self._modules[name].is_package else name.rpartition(".")[0]
@@ -420,7 +424,7 @@ class _Fingerprints:
         while pending:
             for name in {*list_with_parents(pending.pop())}.intersection(self._modules) - whole:
                 whole.add(name)
-                covered[name] = self._trees[name].body
+                covered[name] = self.trees[name].body
                 pending += self._modules[name].imports
         self._check_globals(covered)
         inert = _INERT_MODULES.difference(self._modules)  # A local module can have the name of a standard one.
@@ -438,7 +442,7 @@ class _Fingerprints:
         for name, body in statements.items():
             if (loaded := _get_loaded_module(name)) is None:
                 continue
-            blocks = [*filter(_is_main_block, self._trees[name].body)] if loaded.__name__ == "__main__" else []
+            blocks = [*filter(_is_main_block, self.trees[name].body)] if loaded.__name__ == "__main__" else []
             for line, variable in code.iter_changed(body, blocks, vars(loaded)):
                 raise InvalidRequestError(
                     f"{self._modules[name].path}:{line}: {variable} has been changed since the import, but tasks "

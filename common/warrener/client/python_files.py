@@ -11,7 +11,7 @@ from types import CodeType, ModuleType
 from typing import Any
 
 from warrener.client.function_packages import find_project_root
-from warrener.client.tracing.errors import convert_user_error, is_user_file
+from warrener.client.user_code import convert_user_error, is_user_file
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import suggest_name
 from warrener.sdk.decorators import WorkflowFunction

@@ -7,31 +7,38 @@ import inspect
 import linecache
 import sys
 from collections.abc import Mapping
+from contextlib import chdir
 from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 from warrener.client.embedded import is_target_remote
+from warrener.client.python_definitions import DefinitionBuilder
 from warrener.client.results import load_run_result
 from warrener.client.run_progress import OutputLine, ProgressPrinter, RunProgress
 from warrener.client.run_summary import OMITTED_FRAMES, RunSummary
 from warrener.client.runner import run_to_end
-from warrener.client.tracing.errors import format_line, locate_caller
 from warrener.client.ui_links import is_private_terminal
+from warrener.client.user_code import format_line, locate_caller
 from warrener.client.workflow_files import load_python_workflow
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.sdk.decorators import WorkflowFunction
+from warrener.sdk.direct import DirectRunner
+from warrener.sdk.futures import Request
 
 _JOB_MODULE = "warrener.sdk.job"
 
 
 def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
     """Run a workflow with the arguments of a call. See `WorkflowFunction.run`."""
+    if workflow.run_options.get("in_process"):
+        return run_in_process(workflow, args, kwargs)
     try:
         _check_caller(workflow)
         params = _bind(workflow, args, kwargs)
-        directory, options = Path(inspect.getfile(workflow.function)).parent, workflow.run_options
+        directory, options = Path(inspect.getfile(workflow.function)).parent, dict(workflow.run_options)
+        options.pop("in_process", None)
         is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
         loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote)
         printer, printed = ProgressPrinter(), set[OutputLine]()
@@ -46,9 +53,15 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
                 show(RunProgress(notices=[finished.ui_hint]))
             if not finished.summary.has_succeeded:
                 raise _build_error(finished.summary, printed)
-            return load_run_result(finished.client, finished.id, loaded.definition.definition, loaded.package)
+            return load_run_result(finished.client, finished.id)
     except (InvalidWorkflowError, TaskFailedError) as error:
         raise error.with_traceback(None) from None  # The message says where the problem is in the user's code.
+
+
+def run_in_process(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    """Call a workflow and all of its tasks in this process, in the workflow's directory. It starts without a state."""
+    with chdir(DefinitionBuilder(workflow).directory):
+        return DirectRunner().call(Request("workflow", workflow, {}, args, dict(kwargs)))
 
 
 def _build_error(summary: RunSummary, printed: set[OutputLine]) -> TaskFailedError:

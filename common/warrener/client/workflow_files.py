@@ -54,8 +54,8 @@ def load_workflow_file(
     Args:
         path: A YAML or Python file.
         name: The name of the workflow. It may be omitted if the file defines only one.
-        read_params: Supplies the parameter values if the workflow is loaded for a single run. The tasks of a Python
-            workflow can depend on these values, so they are read while it is loaded. The run's inputs must then exist.
+        read_params: Supplies the parameter values if the workflow is loaded for a single run. The run's inputs must
+            then exist.
         check: An additional check, which is applied only if the workflow is otherwise valid.
         overrides: Values that replace top-level fields of the workflow.
         code: The upload that `overrides` refers to, whose files can be inputs.
@@ -151,24 +151,28 @@ def load_python_workflow(
     overrides: Mapping[str, Json] | None = None,
     is_remote: bool = False,
 ) -> LoadedWorkflow:
-    """Trace and validate a decorated workflow. The keyword arguments are those of `load_workflow_file`.
+    """Load and validate a decorated workflow. The keyword arguments are those of `load_workflow_file`.
 
-    With `read_params`, which may return Python values, the definition is valid only for these values, and has no
-    schedule or trigger. Without it, the definition is valid for all values.
+    `read_params` may return Python values.
 
     Raises:
         InvalidWorkflowError: If the workflow or its parameters are invalid. Each problem has its file and line.
     """
-    from warrener.client.tracing.compiler import WorkflowCompiler
+    from warrener.client.python_definitions import DefinitionBuilder
 
-    compiler, overrides = WorkflowCompiler(workflow), dict(overrides or {})
-    compiled = compiler.compile(None if read_params is None else read_params(compiler.declare_params()))
-    if compiled.package is not None and overrides.pop("code", None) and "directory" not in overrides:
-        raise InvalidWorkflowError([f"{compiled.locate(())}: the code of tasks is packaged automatically; omit --dir"])
-    directory = compiler.directory
-    fields = compiled.definition if "directory" in overrides else set_directory(compiled.definition, directory)
-    definition = WorkflowDefinition.parse({**fields, **overrides}, locate=compiled.locate)
-    missing = [] if read_params is None else check_inputs(definition, compiled.params, is_remote=is_remote)
+    builder, overrides = DefinitionBuilder(workflow), dict(overrides or {})
+    built = builder.build(None if read_params is None else read_params(builder.declare_params()), is_remote=is_remote)
+    if overrides.pop("code", None) and "directory" not in overrides:
+        raise InvalidWorkflowError([f"{builder.locate(())}: the code of tasks is packaged automatically; omit --dir"])
+    directory = builder.directory
+    fields = built.definition if "directory" in overrides else set_directory(built.definition, directory)
+    definition = WorkflowDefinition.parse({**fields, **overrides}, locate=builder.locate)
+    missing = [] if read_params is None else check_inputs(definition, built.params, is_remote=is_remote)
     if problems := [*check(definition), *missing]:
-        raise InvalidWorkflowError(format_problems(problems, compiled.locate))
-    return LoadedWorkflow(definition, compiled.package, directory, compiled.params)
+        raise InvalidWorkflowError(format_problems(problems, builder.locate))
+    return LoadedWorkflow(definition, built.package, directory, built.params)
+
+
+def has_driver(definition: Mapping[str, Json]) -> bool:
+    """Return whether a definition is that of a Python workflow."""
+    return any(isinstance(task, dict) and task.get("is_driver") for task in definition.get("tasks", {}).values())

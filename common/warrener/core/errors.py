@@ -33,7 +33,7 @@ enter Warrener's code, and are chained as the cause.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from enum import StrEnum
+from enum import Enum
 
 
 class WarrenerError(Exception):
@@ -161,8 +161,10 @@ class IllegalTransitionError(WarrenerError):
     """The requested state change is not allowed from the current state of the task or run."""
 
 
-class FailureCause(StrEnum):
+class FailureCause(str, Enum):  # noqa: UP042 - workflow functions import this module in Python 3.9 too
     """The reason why an attempt failed. Retry rules match on this value."""
+
+    __str__ = str.__str__
 
     EXIT = "exit"  # The command exited with a non-zero code or was killed by a signal.
     ERROR = "error"  # The function raised an exception, or the command could not be started.
@@ -190,7 +192,10 @@ class TaskFailedError(WarrenerError):
         cause: The category of the failure, which retry rules match.
         exit_code: The exit code of the command, if there is one.
         blames_host: Whether the host is at fault, so that the task could succeed on another host.
+        exception: The Python exception of a function, in the form of `warrener.sdk.exceptions`.
     """
+
+    exception: object = None
 
     def __init__(
         self, cause: FailureCause, message: str, *, exit_code: int | None = None, blames_host: bool = False

@@ -83,6 +83,7 @@ class DeferredWaitType(StrEnum):
     CACHE = "cache"  # A cache lookup, or the result of another task with the same cache key.
     FILES = "files"  # Outputs of upstream tasks that are being listed, or created again.
     CALLBACK = "callback"  # The result of a task with `defer`, or of an external job.
+    CALLS = "calls"  # The calls that a workflow function has made.
     DRIVER = "driver"  # The next request of the program that drives the run.
 
 

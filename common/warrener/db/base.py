@@ -33,6 +33,7 @@ from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, Notifi
 from warrener.db.queries.audit import AuditEventQueries
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
+from warrener.db.queries.drivers import DriverQueries
 from warrener.db.queries.events import EventQueries
 from warrener.db.queries.file_references import FileReferenceQueries
 from warrener.db.queries.limits import LimitQueries
@@ -72,6 +73,7 @@ class Transaction:
         self.tasks = TaskQueries(connection)
         self.graphs = RunGraphQueries(connection)
         self.maps = MapTaskQueries(connection)
+        self.drivers = DriverQueries(connection)
         self.messages = InboxOutboxQueries(connection)
         self.commands = RunCommandQueries(connection)
         self.diagnostics = LogAndDeadLetterQueries(connection)

@@ -47,6 +47,7 @@ from warrener.db.tables import (
     dead_letters,
     format_headers,
     get_field_names,
+    history,
     inbox,
     inbox_items,
     items,
@@ -71,6 +72,7 @@ from warrener.db.tables import (
     usage,
     wakeups,
     worker_crashes,
+    workflow_states,
     workflows,
 )
 from warrener.scheduling.alerts import Alert
@@ -249,7 +251,7 @@ _RUN_EDITS = (
             ("paused_at",),
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
-            ("force", "trigger_chain", "target", "submitted_by", "continues"),
+            ("force", "trigger_chain", "target", "submitted_by", "continues", "repeated_tasks"),
             ("env_id", "waits_for_env"),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,
@@ -421,6 +423,18 @@ _MAP_EDITS = (
     ),
 )
 
+# Drivers
+
+_STATE_KEY = ("project", "workflow", "holder")
+
+_DRIVER_EDITS = (
+    _build_insert_edit("drivers.entries", history),
+    _TableWriteSpec("drivers.ended", "delete", history, ("run",), lambda run: (run,)),
+    _build_insert_edit("drivers.new_states", workflow_states, ignore_conflicts=True),
+    _TableWriteSpec("drivers.saved_states", "update", workflow_states, (*_STATE_KEY, "value"), tuple, guards=3),
+    _TableWriteSpec("drivers.claimed_states", "update", workflow_states, (*_STATE_KEY, "holder"), tuple, guards=3),
+)
+
 # Attempts
 
 
@@ -534,6 +548,7 @@ _EDITS = (
     *_RUN_EDITS,
     *_TASK_EDITS,
     *_MAP_EDITS,
+    *_DRIVER_EDITS,
     *_ATTEMPT_EDITS,
     *_MESSAGE_EDITS,
     *_COMMAND_EDITS,

@@ -11,6 +11,7 @@ from datetime import datetime
 
 from warrener.broker.base import Message
 from warrener.core.ids import InstanceId, RunId, WorkerName
+from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.events import EventProcessorInboxRow, TaskWakeupRow
 from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
@@ -60,6 +61,17 @@ class MapTaskChanges:
     updated: Sequence[MapTaskRow] = ()  # Updates their counts and whether they are open.
     new_items: list[MapItemChunkRow] = field(default_factory=list)  # Replaces existing chunks.
     removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)  # Chunks that a new item list lacks.
+
+
+@dataclass(slots=True)
+class DriverChanges:
+    """Changes to the histories of runs and to the state of workflows."""
+
+    entries: list[HistoryEntryRow] = field(default_factory=list)
+    ended: list[RunId] = field(default_factory=list)  # The runs whose history is deleted.
+    new_states: list[WorkflowStateRow] = field(default_factory=list)  # An existing row stays as it is.
+    claimed_states: list[tuple[str, str, RunId, RunId]] = field(default_factory=list)  # The key, old and new holder.
+    saved_states: list[WorkflowStateRow] = field(default_factory=list)  # Only the holder's value is saved.
 
 
 @dataclass(slots=True)
@@ -148,6 +160,7 @@ class ChangeSet:
     runs: RunChanges = field(default_factory=RunChanges)
     tasks: TaskChanges = field(default_factory=TaskChanges)
     maps: MapTaskChanges = field(default_factory=MapTaskChanges)
+    drivers: DriverChanges = field(default_factory=DriverChanges)
     attempts: AttemptChanges = field(default_factory=AttemptChanges)
     messages: BrokerMessageChanges = field(default_factory=BrokerMessageChanges)
     commands: RunCommandChanges = field(default_factory=RunCommandChanges)

@@ -51,6 +51,7 @@ from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.audit import AuditEventRow
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
+from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow, TokenBucketRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
@@ -467,6 +468,10 @@ task_groupings = _build_table("task_groupings", TaskGroupingRow, ["run"])
 maps = _build_table("maps", MapTaskRow, ["run", "n"], _build_partial_index("maps_open", IS_OPEN, "shard"))
 
 items = _build_table("items", MapItemChunkRow, ["run", "n", "first"])
+
+history = _build_table("history", HistoryEntryRow, ["run", "position"])
+
+workflow_states = _build_table("workflow_states", WorkflowStateRow, ["project", "workflow"])
 
 attempts = _build_table("attempts", EndedAttemptRow, ["run", "n", "attempt"], Index("attempts_ended", "ended_at"))
 

@@ -24,6 +24,7 @@ from warrener.messages.base import (
     WorkerNameText,
 )
 from warrener.messages.files import MAX_LAYERS, Layer
+from warrener.messages.turns import HistoryPage
 from warrener.scheduling.attempt_progress import MAX_PROGRESS_LINE_LENGTH
 
 DIRECT_DISPATCH_TTL = timedelta(hours=1)
@@ -87,6 +88,8 @@ class Dispatch(AttemptScopedModel):
 
     The last one is the task's own if it has `repeat`, and holds the outputs of its earlier iterations.
     """
+    history: HistoryPage | None = None
+    """For a turn of a driver, the part of its run's history that its worker may not have yet."""
     is_fast: bool = True
     """Whether the size and modification time of a large input that is read in place stand for its content."""
     is_cached: bool = False

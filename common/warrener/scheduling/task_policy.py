@@ -144,6 +144,10 @@ class TaskPolicy(BaseModel):
     """The exit code with which a job requests another attempt. It does not count as a failure."""
     generates_tasks: bool = False
     """Whether the task's output contains additional tasks for its run."""
+    is_driver: bool = False
+    """Whether the job executes a workflow function, whose calls become the other tasks of its run."""
+    is_call: bool = False
+    """Whether a driver has added the task."""
     sets_result: bool = False
     """Whether the task's outcome determines the outcome of the run."""
     outer_workflows: tuple[str, ...] = ()

@@ -82,6 +82,46 @@ class MissingFiles:
     noticed_after: datetime
 
 
+@dataclass(frozen=True, slots=True)
+class CallState:
+    """The fields of the `NewCall` from which a task comes."""
+
+    signature: str
+    manifest: str = ""
+    may_reuse: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DriverState:
+    """How far the driver of a run has got.
+
+    Attributes:
+        length: The number of entries in the run's history.
+        calls: The number of calls in it.
+        ends: How many of those have ended.
+        wake_at: The value of `ends` at which the driver gets its next turn.
+        delivered: How many entries the worker of its latest turn has.
+        replayed: How many entries its latest accepted turn had, or -1 if there is none.
+        is_cancelled: Whether the history has the cancellation of the run.
+        cancel_reason: The reason for that.
+        cleanup: The first call that the function has made while it was failing or being cancelled.
+        state: The workflow's state when the function returned, as JSON.
+        builders: The numbers of the tasks that build the environments of its calls, by name.
+    """
+
+    length: int = 0
+    calls: int = 0
+    ends: int = 0
+    wake_at: int = 0
+    delivered: int = 0
+    replayed: int = -1
+    is_cancelled: bool = False
+    cancel_reason: str | None = None
+    cleanup: str = ""
+    state: str | None = None
+    builders: dict[str, int] | None = None
+
+
 @dataclass(frozen=True)
 class TaskWaitState:
     """A task's progress through its `awaits` conditions, the result cache and `defer`, stored in `wait_state`.
@@ -114,6 +154,8 @@ class TaskWaitState:
         missing_rounds: How often the task has found outputs missing.
         merged_inputs: The combination of the manifests of its upstream tasks, if they are too many for a dispatch.
         merged_outputs: For a large map, the combination of the manifests of its items.
+        call: For a call of a workflow function, what identifies it and which files it gets.
+        driver: For a driver, its progress.
     """
 
     ticket: str | None = None
@@ -141,6 +183,8 @@ class TaskWaitState:
     missing_rounds: int = 0
     merged_inputs: MergedManifest | None = None
     merged_outputs: MergedManifest | None = None
+    call: CallState | None = None
+    driver: DriverState | None = None
 
     @property
     def history(self) -> TaskWaitState:

@@ -1,34 +1,34 @@
-"""Workflows as plain Python: `@task`, `@workflow`, `shell` and `branch`.
+"""Workflows as plain Python: `@task`, `@workflow` and `shell`.
 
     @task(retries=2)
     def extract(day: date) -> list[dict]: ...
 
     @workflow(schedule="0 2 * * *", logical_date="day")
     def daily_sales(day: date) -> None:
-        load(day, extract(day))
+        if rows := extract(day):
+            load(day, rows)
 
-A workflow function is *traced*: the client runs it once, and each call of a task adds a task to the definition and
-returns a pending value instead of doing the work. For type checkers, a call has the return type of the function.
+A workflow means what the same code means without its decorators. Its function runs on a worker, and each call of a task
+becomes a task of the run, whose value or exception it gets. `warrener.sdk.driver` explains how that survives crashes.
 
-Every function job imports this module, also on hosts where Warrener is not installed. It therefore uses only the
-standard library, and leaves the tracing itself to `warrener.client.tracing`.
+Every function job imports this module, also on hosts where Warrener is not installed, so it uses only the standard
+library.
 """
 
 from __future__ import annotations
 
 import sys
-from contextvars import ContextVar
 from functools import update_wrapper
 from importlib import import_module
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, overload
 
+from warrener.sdk.futures import Future, Request, find_runner, get_runner
 from warrener.sdk.options import TaskOptions, WorkflowOptions
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-    from inspect import Parameter
-    from typing import ParamSpec, Unpack
+    from collections.abc import Callable, Coroutine, Iterable, Mapping
+    from typing import Concatenate, ParamSpec, Unpack
 
     from warrener.sdk.options import Files
 
@@ -38,86 +38,94 @@ else:
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
-S = TypeVar("S")
+T = TypeVar("T")
 
 # These flags of code objects are also in `inspect`, which takes longer to import than a short task takes to run.
 _GENERATOR_FLAG, _COROUTINE_FLAG, _ASYNC_GENERATOR_FLAG = 0x20, 0x80, 0x200
 
 
-class Tracer(Protocol):
-    """Records the calls that a workflow function makes. `items` is None for a single call, and a 1-tuple for a map."""
-
-    def call_task(
-        self, task: TaskFunction[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], items: tuple[Any] | None
-    ) -> Any: ...
-
-    def call_shell(
-        self, command: str, options: TaskOptions, values: dict[str, Any], items: tuple[Any] | None
-    ) -> Any: ...
-
-    def call_workflow(
-        self, workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> Any: ...
-
-    def branch(self, condition: Any, then: Callable[[], Any], otherwise: Callable[[], Any]) -> Any: ...
-
-
-ACTIVE_TRACER: ContextVar[Tracer | None] = ContextVar("warrener_tracer", default=None)
-"""The tracer of the workflow function that is running, if there is one."""
-
-
-class TaskFunction(Generic[P, R_co]):
-    """A function that is decorated with `@task`.
+class DecoratedFunction(Generic[P, R_co]):
+    """What tasks and workflows have in common.
 
     Attributes:
         function: The undecorated function.
-        settings: The options from the decorator and from `options`.
     """
 
     __name__: str
     __qualname__: str
+    settings: Any
 
-    def __init__(self, function: Callable[..., Any], settings: TaskOptions) -> None:
-        update_wrapper(self, function)
+    def __init__(self, function: Callable[..., Any], settings: Any) -> None:
+        update_wrapper(self, function)  # type: ignore[arg-type]
         self.function, self.settings = function, settings
 
-    def __repr__(self) -> str:
-        return f"<task {self.__qualname__}>"
-
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """Pickle the task by its name if another process can import it, and otherwise by its function."""
-        is_importable = self.__module__ != "__main__" and "<locals>" not in self.__qualname__
-        return self.__qualname__ if is_importable else (TaskFunction, (self.function, {}))
+        """Pickle this by its name if another process can import it, and otherwise by its function."""
+        is_importable = getattr(sys.modules.get(self.__module__), self.__qualname__, None) is self
+        if is_importable and self.__module__ != "__main__":
+            return self.__qualname__
+        return type(self), (self.function, self.settings)
 
-    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Add the task to the workflow that is being traced. Anywhere else, call the function."""
-        tracer = ACTIVE_TRACER.get()
-        result: R_co = self.function(*args, **kwargs) if tracer is None else tracer.call_task(self, args, kwargs, None)
-        return result
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Future[R_co]:
+        """Start a call, and return its future without waiting. Outside a workflow, the call is made at once."""
+        return get_runner().submit(self._build_request(args, kwargs))
 
-    def map(self, items: Iterable[Any], /, **kwargs: Any) -> list[R_co]:
-        """Run the task once for each item, in parallel. Outside a workflow, the calls are made one after another.
+    def map(self: DecoratedFunction[Concatenate[T, ...], R], items: Iterable[T], /, **kwargs: Any) -> list[R]:
+        """Make one call for each item, in parallel, and wait for all of them.
 
         Args:
-            items: Constants, a parameter, or the result of another task. Each item is passed as the first argument that
-                is not in `kwargs`. If `items` is the result of another map, each call starts as soon as its item is
-                ready.
+            items: Values or futures. Each is passed as the first argument that is not in `kwargs`.
             **kwargs: The arguments that are the same for all items.
 
         Returns:
             The results in the order of the items.
+
+        Raises:
+            Exception: That of the first item that has failed, once all items have ended.
         """
-        tracer = ACTIVE_TRACER.get()
-        if tracer is None:
-            parameter = self.get_item_parameter(kwargs)
-            if parameter.kind is parameter.POSITIONAL_ONLY:
-                return [self.function(item, **kwargs) for item in items]
-            return [self.function(**{parameter.name: item}, **kwargs) for item in items]
-        results: list[R_co] = tracer.call_task(self, (), kwargs, (items,))
-        return results
+        return get_runner().gather(self.submit_map(items, **kwargs))  # type: ignore[arg-type]
+
+    def submit_map(
+        self: DecoratedFunction[Concatenate[T, ...], R], items: Iterable[T], /, **kwargs: Any
+    ) -> list[Future[R]]:
+        """Start the calls of `map`, and return their futures. A call starts as soon as its own item is ready."""
+        import inspect
+
+        parameters = inspect.signature(self.function).parameters.values()
+        free = (one for one in parameters if one.name not in kwargs and one.kind is not one.VAR_KEYWORD)
+        if (parameter := next(free, None)) is None:
+            raise TypeError(f"{self.__name__} has no parameter left for the items; leave out a keyword argument")
+        is_named = parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY)
+        listed = _list_items(items)
+        calls = [((), {parameter.name: item, **kwargs}) if is_named else ((item,), kwargs) for item in listed]
+        return get_runner().submit_map([self._build_request(*call) for call in calls], listed)
+
+    def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
+        raise NotImplementedError
+
+
+class TaskFunction(DecoratedFunction[P, R_co]):
+    """A function that is decorated with `@task`.
+
+    Attributes:
+        settings: The options from the decorator and from `options`.
+    """
+
+    settings: TaskOptions
+
+    def __repr__(self) -> str:
+        return f"<task {self.__qualname__}>"
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """In a workflow, run the task and wait for its value or its exception. Anywhere else, call the function."""
+        runner = find_runner()
+        result: R_co = (
+            self.function(*args, **kwargs) if runner is None else runner.call(self._build_request(args, kwargs))
+        )
+        return result
 
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R_co]:
-        """Return the same task with other options, as in `load.options(retries=5, needs=cleanup())(rows)`.
+        """Return the same task with other options, as in `load.options(retries=5)(rows)`.
 
         Raises:
             TypeError: If there is no such option.
@@ -125,32 +133,23 @@ class TaskFunction(Generic[P, R_co]):
         validate_option_names(options, TaskOptions)
         return TaskFunction(self.function, {**self.settings, **options})
 
-    def get_item_parameter(self, kwargs: Mapping[str, Any]) -> Parameter:
-        """Return the parameter that receives the items of a map, or raise `TypeError` if none is left."""
-        import inspect
-
-        for name, parameter in inspect.signature(self.function).parameters.items():
-            if name not in kwargs and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-                return parameter
-        raise TypeError("no parameter is left for the items of the map; leave one out of the keyword arguments")
+    def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
+        return Request("task", self, self.settings, args, kwargs)
 
 
-class WorkflowFunction(Generic[P, R_co]):
+class WorkflowFunction(DecoratedFunction[P, R_co]):
     """A function that is decorated with `@workflow`.
 
     Attributes:
-        function: The undecorated function.
         settings: The options from the decorator.
         name: The name of the workflow.
         run_options: The arguments of `options`.
     """
 
-    __name__: str
-    __qualname__: str
+    settings: WorkflowOptions
 
     def __init__(self, function: Callable[..., Any], settings: WorkflowOptions) -> None:
-        update_wrapper(self, function)
-        self.function, self.settings = function, settings
+        super().__init__(function, settings)
         self.name: str = settings.get("name") or function.__name__.strip("_").lower()
         self.run_options: dict[str, Any] = {}
 
@@ -165,6 +164,7 @@ class WorkflowFunction(Generic[P, R_co]):
         profile: str | None = None,
         jobs: int | None = None,
         force: bool | None = None,
+        in_process: bool | None = None,
     ) -> WorkflowFunction[P, R_co]:
         """Return the same workflow with options of `warrener run`, as in `sweep.options(target="slurm").run(10)`.
 
@@ -176,14 +176,17 @@ class WorkflowFunction(Generic[P, R_co]):
             profile: The profile of `warrener.toml` to use.
             jobs: The maximum number of tasks that run at once.
             force: Whether to start a new run, and ignore cached results.
+            in_process: Whether to make all calls in this process, one after another, so that breakpoints and mocks
+                work. Nothing is recorded.
         """
         given = {"target": target, "batch_options": batch_options, "profile": profile, "jobs": jobs, "force": force}
+        given["in_process"] = in_process
         result: WorkflowFunction[P, R_co] = WorkflowFunction(self.function, self.settings)
         result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
         return result
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Add the workflow's tasks to the workflow that is being traced. Anywhere else, this is the same as `run`."""
+        """In a workflow, call this one as a part of the same run. Anywhere else, this is the same as `run`."""
         return self.run(*args, **kwargs)
 
     def run(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
@@ -197,25 +200,26 @@ class WorkflowFunction(Generic[P, R_co]):
             TaskFailedError: If the run fails or is cancelled.
             UnavailableError: If the configured server cannot be reached.
         """
-        tracer = ACTIVE_TRACER.get()
-        # The client is imported by name, because it builds on this package and is not installed where jobs run.
-        call = import_module("warrener.client.python_runs").run_workflow if tracer is None else tracer.call_workflow
-        result: R_co = call(self, args, kwargs)
+        result: R_co
+        if (runner := find_runner()) is not None:
+            result = runner.call(self._build_request(args, kwargs))
+        else:  # The client is imported by name, because it builds on this package and is not installed where jobs run.
+            result = import_module("warrener.client.python_runs").run_workflow(self, args, kwargs)
         return result
+
+    def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
+        return Request("workflow", self, {}, args, kwargs)
 
 
 class _TaskDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, Any]], /) -> TaskFunction[P, Any]: ...
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> TaskFunction[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
 
 
-# A call of an async task is awaited outside a workflow but not inside one. Only `Any` permits both.
 @overload
-def task(
-    function: Callable[P, Coroutine[Any, Any, Any]], /, **options: Unpack[TaskOptions]
-) -> TaskFunction[P, Any]: ...
+def task(function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[TaskOptions]) -> TaskFunction[P, R]: ...
 @overload
 def task(function: Callable[P, R], /, **options: Unpack[TaskOptions]) -> TaskFunction[P, R]: ...
 @overload
@@ -262,48 +266,50 @@ def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any
         return lambda decorated: workflow(decorated, **options)
     if _validate_function(function, "workflow") & (_GENERATOR_FLAG | _COROUTINE_FLAG | _ASYNC_GENERATOR_FLAG):
         raise _build_error(
-            f"the workflow {function.__name__} cannot use async or yield, because it only describes the tasks; "
-            "write a plain def, and call async tasks without await"
+            f"the workflow {function.__name__} cannot use async or yield; "
+            "write a plain def, call async tasks without await, and use submit for concurrency"
         )
     return WorkflowFunction(function, options)
 
 
 class Shell:
-    """The type of `shell`, which adds a shell command to a workflow."""
+    """The type of `shell`, which runs a shell command as a task of a workflow.
+
+    Attributes:
+        settings: The options from `options`.
+    """
 
     __name__ = "shell"
 
     def __init__(self, settings: TaskOptions) -> None:
-        self._settings = settings
+        self.settings = settings
 
     def __call__(
-        self,
-        command: str,
-        /,
-        *,
-        inputs: Files | None = None,
-        outputs: Files | None = None,
-        temporary: bool | str | Sequence[str] | None = None,
-        **values: Any,
+        self, command: str, /, *, inputs: Files | None = None, outputs: Files | None = None, **values: Any
     ) -> Any:
-        """Add a task that runs a command with bash, as in `shell("sort {table} > {out}", table=…, outputs={"out": …})`.
+        """Run a command with bash, as in `shell("sort {table} > {out}", table=…, outputs={"out": …})`.
 
         Args:
             command: The script. `{name}` stands for a value or for a named input or output, and `{inputs}` and
                 `{outputs}` for all of them. Values are quoted automatically. Write `{{` and `}}` for literal braces.
-            inputs: The files that the command reads. The outputs of other commands in `values` are added automatically.
+            inputs: The files that the command reads, besides those that it names.
             outputs: The files that the command writes. Paths can contain placeholders for `values`.
-            temporary: The outputs to delete after their last reader: their names or paths, or `True` for all.
-            **values: Constants, parameters or results of other tasks.
+            **values: The values of the placeholders, which may be futures.
 
         Returns:
             The paths of `outputs` in the shape in which they were given: a `Path`, a list or a dictionary. Without
             `outputs`, the result is the JSON that the command writes to `$WARRENER_OUTPUT`.
 
         Raises:
-            RuntimeError: If no workflow is being traced.
+            subprocess.CalledProcessError: If the command fails.
         """
-        return self._add(command, {"inputs": inputs, "outputs": outputs, "temporary": temporary}, values, None)
+        return get_runner().call(self._build_request(command, inputs, outputs, values))
+
+    def submit(
+        self, command: str, /, *, inputs: Files | None = None, outputs: Files | None = None, **values: Any
+    ) -> Future[Any]:
+        """Start a command, and return its future without waiting."""
+        return get_runner().submit(self._build_request(command, inputs, outputs, values))
 
     def map(
         self,
@@ -313,13 +319,27 @@ class Shell:
         *,
         inputs: Files | None = None,
         outputs: Files | None = None,
-        temporary: bool | str | Sequence[str] | None = None,
         **values: Any,
     ) -> list[Any]:
         """Run a command once for each item, which is `{item}` in the command and in paths. See `TaskFunction.map`."""
-        files: TaskOptions = {"inputs": inputs, "outputs": outputs, "temporary": temporary}
-        results: list[Any] = self._add(command, files, values, (items,))
-        return results
+        return get_runner().gather(self.submit_map(command, items, inputs=inputs, outputs=outputs, **values))
+
+    def submit_map(
+        self,
+        command: str,
+        items: Iterable[Any],
+        /,
+        *,
+        inputs: Files | None = None,
+        outputs: Files | None = None,
+        **values: Any,
+    ) -> list[Future[Any]]:
+        """Start the commands of `map`, and return their futures."""
+        if "item" in values:
+            raise TypeError("{item} is the current item of the map; choose another name for this value")
+        listed = _list_items(items)
+        requests = [self._build_request(command, inputs, outputs, {"item": item, **values}) for item in listed]
+        return get_runner().submit_map(requests, listed)
 
     def options(self, **options: Unpack[TaskOptions]) -> Shell:
         """Return `shell` with options, as in `shell.options(cpus=4, retries=1)("make -j4")`.
@@ -328,51 +348,23 @@ class Shell:
             TypeError: If there is no such option.
         """
         validate_option_names(options, TaskOptions)
-        return Shell({**self._settings, **options})
+        return Shell({**self.settings, **options})
 
-    def _add(
-        self,
-        command: str,
-        files: TaskOptions,
-        values: dict[str, Any],
-        items: tuple[Any] | None,
-    ) -> Any:
-        tracer = ACTIVE_TRACER.get()
-        if tracer is None:
-            raise RuntimeError("shell() works only in a workflow function; in a task, use subprocess.run()")
-        options: Any = {**self._settings, **{name: value for name, value in files.items() if value is not None}}
-        return tracer.call_shell(command, options, values, items)
+    def _build_request(self, command: str, inputs: Any, outputs: Any, values: dict[str, Any]) -> Request:
+        if not isinstance(command, str):
+            raise TypeError('the command must be a string; pass values as in shell("echo {x}", x=value)')
+        files = {name: value for name, value in (("inputs", inputs), ("outputs", outputs)) if value is not None}
+        return Request("shell", command, {**self.settings, **files}, (), values)  # type: ignore[typeddict-item]
 
 
 shell = Shell({})
 
 
-@overload
-def branch(condition: bool, /, then: Callable[[], R]) -> R | None: ...  # noqa: FBT001
-@overload
-def branch(condition: bool, /, then: Callable[[], R], otherwise: Callable[[], S]) -> R | S: ...  # noqa: FBT001
-def branch(condition: bool, /, then: Callable[[], Any], otherwise: Callable[[], Any] = lambda: None) -> Any:  # noqa: FBT001
-    """Run some tasks or others, depending on a value that is known only when the workflow runs.
-
-    An example is `branch(is_large(rows), lambda: summarize(rows), lambda: copy(rows))`.
-
-    Args:
-        condition: True or False, usually the result of a task. Any other value is an error.
-        then: A function without arguments that calls the tasks to run if the condition is true.
-        otherwise: The same for a false condition. The tasks of the other function are skipped.
-
-    Returns:
-        The return value of the function whose tasks have run.
-    """
-    tracer = ACTIVE_TRACER.get()
-    if tracer is None:
-        return then() if condition else otherwise()
-    return tracer.branch(condition, then, otherwise)
-
-
-def choose(case: str, **results: Any) -> Any:
-    """Return one of several values. The tracer uses this function as a task, for example for the result of `branch`."""
-    return results[case]
+def _list_items(items: Any) -> list[Any]:
+    items = items.result() if isinstance(items, Future) else items
+    if isinstance(items, (str, bytes)):
+        raise TypeError(f"map takes a list of items, got {items!r:.60}")
+    return [*items]
 
 
 def validate_option_names(options: Mapping[str, Any], known: type) -> None:
@@ -390,7 +382,7 @@ def _validate_function(function: Any, role: str) -> int:
     """Raise `TypeError` unless a decorator was applied to a named function. Return the flags of its code."""
     inner = function
     while hasattr(inner, "__wrapped__") and not hasattr(inner, "__self__"):
-        if isinstance(inner, (TaskFunction, WorkflowFunction)):
+        if isinstance(inner, DecoratedFunction):
             raise _build_error(f"{inner.__name__} is already a task or a workflow; use only one decorator")
         inner = inner.__wrapped__
     if isinstance(inner, FunctionType) and inner.__name__ != "<lambda>":

@@ -12,7 +12,6 @@ These tags do not name a Python type:
     parameter a reference to such data, if it is too large for a dispatch message
     result    a template for the result of a function job, which is in this form
     encoded   a template for a value that is written elsewhere in the definition
-    call      a call of a function, which only the definition can contain, and never a result
     escaped   the JSON text of a string that a definition or a database cannot hold as it is
 
 The scheduler uses only this module, through template filters. It never creates objects or imports anything.

@@ -17,9 +17,10 @@ variable is limited to 128 KiB:
     outputs     the declared outputs
     task        the run and the name of the task
     pickle_key  see `warrener.sdk.pickling`
+    is_driver   whether the function is a workflow; see `warrener.sdk.driver_process`
 
 The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
-`{"error": …, "retry": …}` and exit code 1. `files` comes from `FileWatcher.finish`.
+`{"error": …, "retry": …, "exception": …}` and exit code 1. `files` comes from `FileWatcher.finish`.
 """
 
 from __future__ import annotations
@@ -42,8 +43,12 @@ from warrener.sdk.storage import ValueStore, hash_tree, list_tree
 CALL_ENV_PREFIX = "WARRENER_CALL_"
 ORIGINS_FILE = ".origins.json"
 """The file of a code package that maps each of its files to the original path, from the workflow's directory."""
+CATALOG_FILE = ".catalog.json"
+"""The file of a code package with the `fingerprints` of its functions, and the contents of its `software` files."""
 PICKLED_MODULE = "__pickled__"
 """The directory of a code package with the pickled functions. It takes the place of the module in their names."""
+FUNCTION_ARGUMENT = "__function__"
+"""The argument that has the function itself, if that cannot be imported and is not in the code package either."""
 BOOTSTRAP = """\
 import sys
 sys.path[:] = filter(None, sys.path)
@@ -51,6 +56,8 @@ installed = next(filter(None, (finder.find_spec("warrener", None) for finder in 
 sys.path[:] = [sys.argv[1], *sys.path, sys.argv.pop(1) + "/fallback"]
 import warrener
 warrener.__path__.extend(installed and installed.submodule_search_locations or ())
+import warrener.core
+warrener.core.__path__.extend(path + "/core" for path in warrener.__path__[1:])
 from warrener.sdk.job import main
 del installed, warrener
 main()
@@ -91,8 +98,8 @@ class _PackageFinder:
         return spec
 
 
-class _Call:
-    """One call of a function."""
+class FunctionCall:
+    """One call of a function. `load` prepares the process for it."""
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request, self._code = request, request["code"]
@@ -107,12 +114,12 @@ class _Call:
         self._origins: dict[str, str] = {}
         self.is_retryable = True
         self._returned: list[str] = []
+        self.notebook_classes: dict[str, Any] = {}
 
-    def run(self) -> dict[str, Any]:
-        """Call the function, and return the job's answer."""
+    def load(self) -> tuple[Any, Any, dict[str, Any], FileWatcher]:
+        """Import the function and decode its arguments. Return it, its code, these, and the watcher of its files."""
         request = self._request
         self._prepare_imports()
-        placed = list_file_versions(self._directory) if request["is_strict"] else {}
         with open(os.path.join(request["support"], "inputs"), "rb") as file:
             declared = [*request["inputs"], *request["outputs"]]
             watcher = FileWatcher(
@@ -123,15 +130,23 @@ class _Call:
         while hasattr(plain, "__wrapped__"):
             plain = plain.__wrapped__
         if (code := getattr(plain, "__code__", None)) is not None:
-            self._location = f"{self._get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
+            self._location = f"{self.get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
         watcher.allow_reads()
         kwargs = {name: self._decode_argument(plain, name, node) for name, node in self._request["kwargs"].items()}
         watcher.watch_call(kwargs)
         if code is not None and "logging" in code.co_names:
             importlib.import_module("logging")
         _configure_logging()
-        result = _call(function, code, kwargs)
-        del kwargs
+        return function, code, kwargs, watcher
+
+    def run(self) -> dict[str, Any]:
+        """Call the function, and return the job's answer."""
+        request = self._request
+        placed = list_file_versions(self._directory) if request["is_strict"] else {}
+        function, code, kwargs, watcher = self.load()
+        args = bind_positional(function, code, kwargs)
+        result = function(*args, **kwargs)
+        del args, kwargs
         if hasattr(type(result), "__await__"):
             import asyncio
 
@@ -179,15 +194,19 @@ class _Call:
         module, _, name = self._request["function"].partition(":")
         if module != PICKLED_MODULE:
             return find_object(self._request["function"])
-        with open(os.path.join(self._code, PICKLED_MODULE, name), "rb") as file:
-            wanted, found = file.readline().decode().strip(), f"{sys.version_info[0]}.{sys.version_info[1]}"
-            if wanted != found:
-                self.is_retryable = False
-                raise SerializationError(
-                    f"the function was pickled by Python {wanted}, but this job runs Python {found}; "
-                    "use an environment with the same version, or move the function to a module"
-                )
-            function, classes = importlib.import_module("pickle").load(file)
+        wanted, found = name.partition("_f")[0], get_python_tag()
+        if wanted != found:
+            self.is_retryable = False
+            raise SerializationError(
+                f"the function was pickled by {wanted}, but this job runs {found}; "
+                "use an environment with the same version, or move the function to the top level of a module"
+            )
+        if FUNCTION_ARGUMENT in self._request["kwargs"]:
+            function, classes = self._decode_argument(None, "function", self._request["kwargs"].pop(FUNCTION_ARGUMENT))
+        else:
+            with open(os.path.join(self._code, PICKLED_MODULE, name), "rb") as file:
+                function, classes = importlib.import_module("pickle").load(file)
+        self.notebook_classes = classes
         vars(sys.modules["__main__"]).update(classes)  # Values refer to the classes of a notebook by these names.
         return function
 
@@ -206,6 +225,7 @@ class _Call:
         if _is_inside(full, self._store.directory) or _is_inside(full, self._arguments):
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
         is_private = self._is_private and _is_inside(full, self._directory)
+        shared = {} if self._is_private else {"is_shared": True}  # Later tasks can change such a file.
         if not (is_private or self._is_new(full)):
             if (reference := self._store.originals.get(full)) is None or hash_tree(full) != reference[VALUE]:
                 return None
@@ -214,6 +234,7 @@ class _Call:
                 TAG: "file",
                 VALUE: self._store.add_path(self._store.locate(reference), link=True),
                 "path": str(path),
+                **shared,
             }
         if is_private:
             self._returned.append(os.path.relpath(full, self._directory))
@@ -224,7 +245,7 @@ class _Call:
             )
         # An absolute path in the private directory would differ in every attempt, and so would cache keys.
         original = {} if is_private and os.path.isabs(path) else {"path": str(path)}
-        return {TAG: "file", VALUE: self._store.add_path(full, link=is_private), **original}
+        return {TAG: "file", VALUE: self._store.add_path(full, link=is_private), **original, **shared}
 
     def _find_concurrent_writer(self, path: str) -> str:
         """Record that this task returns a shared path, and name any other that has done so while this one ran."""
@@ -251,7 +272,8 @@ class _Call:
         entries = (os.path.join(os.path.dirname(path), name) for name in list_tree(path))
         return all(os.lstat(entry).st_ctime >= self._started_s for entry in entries)
 
-    def _get_display_name(self, path: str) -> str:
+    def get_display_name(self, path: str) -> str:
+        """Return the path of a source file as the user knows it."""
         name = os.path.relpath(path, self._code) if _is_inside(path, self._code) else path
         return self._origins.get(name, name)
 
@@ -263,7 +285,7 @@ class _Call:
         pending: list[Any] = [summary]
         while pending:
             item = pending.pop()
-            frames = [frame for frame in item.stack if not _is_internal(frame.filename)]
+            frames = [frame for frame in item.stack if not is_internal(frame.filename)]
             if item is summary:  # An `async def` function is called by the event loop.
                 while frames and f"{os.sep}asyncio{os.sep}" in frames[0].filename:
                     del frames[0]
@@ -283,17 +305,23 @@ def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> An
     return decoder.decode_definition(node)
 
 
-def _call(function: Any, code: Any, kwargs: dict[str, Any]) -> Any:
-    """Call a function with arguments that are all given by name, even positional-only ones and the list for `*args`."""
+def get_python_tag() -> str:
+    """Return how the name of a pickled function starts, since only the same version of Python can load it."""
+    return f"python{sys.version_info[0]}.{sys.version_info[1]}"
+
+
+def bind_positional(function: Any, code: Any, kwargs: dict[str, Any]) -> tuple[Any, ...]:
+    """Remove and return those of a call's arguments that cannot be passed by name, such as the list for `*args`."""
     if code is None or not (code.co_posonlyargcount or code.co_flags & _VARARGS_FLAG):
-        return function(**kwargs)
+        return ()
     import inspect
 
     signature = inspect.signature(function)
     named = {name for name, item in signature.parameters.items() if item.kind is not item.VAR_KEYWORD}
     bound = inspect.BoundArguments(signature, {name: kwargs.pop(name) for name in named.intersection(kwargs)})
     bound.apply_defaults()
-    return function(*bound.args, **bound.kwargs, **kwargs)
+    kwargs.update(bound.kwargs)
+    return bound.args
 
 
 async def _await(awaitable: Any) -> Any:
@@ -308,7 +336,8 @@ def _shorten(text: str, length: int) -> str:
     return text.encode("utf-8", "replace").decode()[:length]
 
 
-def _is_internal(filename: str) -> bool:
+def is_internal(filename: str) -> bool:
+    """Return whether a source file is one that tracebacks leave out."""
     return _is_inside(filename, _SDK_DIR) or filename.startswith("<frozen importlib") or filename == importlib.__file__
 
 
@@ -344,8 +373,10 @@ def main() -> None:
     parts, output, process = list[str](), os.environ["WARRENER_OUTPUT"], os.getpid()
     while (name := f"{CALL_ENV_PREFIX}{len(parts)}") in os.environ:
         parts.append(os.environ.pop(name))
-    call = _Call(json.loads("".join(parts)))
+    call = FunctionCall(request := json.loads("".join(parts)))
     try:
+        if request.get("is_driver"):
+            importlib.import_module("warrener.sdk.driver_process").DriverProcess(call, request).run()
         answer, details = call.run(), ""
     except BaseException as error:
         if os.getpid() != process:
@@ -353,6 +384,8 @@ def main() -> None:
         message = call.describe_error(error)
         answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": call.is_retryable}
         details = call.format_traceback(error) if call.is_retryable else f"{message}\n"
+        encode_exception = importlib.import_module("warrener.sdk.exceptions").encode_exception
+        answer["exception"] = encode_exception(error, details, request["pickle_key"])
     if os.getpid() == process:
         with open(output, "w", encoding="ascii") as file:
             json.dump(answer, file, separators=(",", ":"))

@@ -76,10 +76,12 @@ class Dataset:
 class TaskOptions(TypedDict, total=False):
     """The keyword arguments of `@task` and of `options`. None stands for Warrener's default."""
 
+    worker: str | None
+    """The name of a long-running worker that has loaded the function. By default, each call gets a new process."""
     name: str | None
     """The name of the task in a run. The default is the name of the function, or of the command's program."""
     needs: object
-    """The result of a task, or a list of results, to wait for without receiving the value. Only for `options`."""
+    """A future, or a list of futures, to wait for without receiving the value. Only for `options`."""
     retries: int | Mapping[str, Any] | None
     """The number of retries after the first attempt, or a policy such as `{"count": 3, "delay": "1m"}`."""
     timeout: Duration | None
@@ -130,8 +132,6 @@ class TaskOptions(TypedDict, total=False):
     """Where the task works. The default is the workflow's directory for a function, and `private` for a command."""
     input_mode: Literal["link", "copy", "symlink"] | None
     """How a private directory gets large inputs: as hard links (the default), as copies, or as symbolic links."""
-    temporary: bool | str | Sequence[str] | None
-    """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `True` for all."""
     awaits: Condition | Sequence[Condition] | None
     """What to wait for before the task starts: a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping."""
     produces: str | Sequence[str] | None
@@ -161,5 +161,7 @@ class WorkflowOptions(TypedDict, total=False):
     """Options for all tasks that do not set them."""
     notify: str | Sequence[str] | Mapping[str, Any] | None
     """Whom to notify when a run fails: email addresses or webhooks. `{"on": …, "to": …}` selects other events."""
-    on_failure: Literal["continue", "stop", "fail_fast"] | None
-    """What happens after a task fails: other tasks continue, no new tasks start, or all tasks are cancelled."""
+    inputs: str | Sequence[str] | None
+    """The project's files that the function or its calls read. They are uploaded to a server that cannot see them."""
+    driver: TaskOptions | None
+    """The software, `env`, `secrets` and `memory` of the process that executes the workflow function itself."""

@@ -36,7 +36,7 @@ def serve(main: Callable[[], None]) -> None:
     """
     script, attempts, modules = json.loads(os.environ.pop(PRELOAD_VARIABLE))
     search_path, descriptors, versions = [*sys.path], os.listdir("/dev/fd"), _list_versions(sys.path)
-    for name in ("cloudpickle", "hmac", "traceback", *modules):
+    for name in ("cloudpickle", "hmac", "traceback", "warrener.sdk.decorators", "warrener.sdk.exceptions", *modules):
         with suppress(ImportError):  # The name may be that of a class. Otherwise the job reports the error.
             importlib.import_module(name)
     if sys.version_info < (3, 11) or threading.active_count() > 1 or os.listdir("/dev/fd") != descriptors:

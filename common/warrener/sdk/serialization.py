@@ -26,7 +26,7 @@ from typing import IO, Any
 
 from warrener.sdk import arrays, pickling
 from warrener.sdk.conversion import convert, find_object, get_class_name
-from warrener.sdk.encoding import TAG, VALUE, SerializationError, get_digest, get_tag, iter_references
+from warrener.sdk.encoding import TAG, VALUE, SerializationError, get_digest, get_tag, iter_references, to_plain
 from warrener.sdk.storage import CHUNK_BYTES, ConstantStore, ValueStore, Writer, build_reference, hash_tree
 
 INLINE_BYTES = 32 * 1024
@@ -60,7 +60,7 @@ Sized = tuple[Any, int]
 
 
 class Placeholder(dict[str, Any]):
-    """The encoded form of a template. It must stay in the definition, so it is never stored in a file."""
+    """The encoded form of a future. It is replaced later, so it is never stored in a file."""
 
 
 class _UnsupportedError(Exception):
@@ -76,7 +76,7 @@ class Encoder:
 
     Args:
         store: Where large parts are stored.
-        get_placeholder: Returns the template for an object of an unsupported type, if it stands for a pending value.
+        get_placeholder: Returns the placeholder for an object of an unsupported type, if it is a future.
         capture_path: Stores the file at a path, if the task wrote it, and returns the `file` tag.
         for_definition: Whether the result becomes part of a workflow definition, where strings could be taken for
             templates and the order of keys is not kept.
@@ -113,6 +113,10 @@ class Encoder:
         if limit <= INLINE_BYTES and is_too_deep(node) and not self._has_placeholder(node):
             return self._store_node(node)[0]
         return node
+
+    def shrink(self, node: Any, limit: int) -> Any:
+        """Return an encoded value, or a reference to it if it has more than `limit` bytes."""
+        return node if len(_dump(node)) <= limit and not is_too_deep(node) else self._store_node(node)[0]
 
     def _encode(self, value: Any, limit: int) -> Sized:  # noqa: PLR0911 - one case for each JSON type
         kind = type(value)
@@ -312,6 +316,15 @@ class Encoder:
         return _wrap(tag, self._encode_fields(fields, limit), **details, **{"class": name})
 
 
+def to_plain_json(value: Any) -> Any:
+    """Return a Python value as plain JSON, for a parameter or a command.
+
+    Raises:
+        SerializationError: If the value has no such form, as for a data frame.
+    """
+    return to_plain(Encoder(ConstantStore()).encode(value, 2**62))
+
+
 def _find_class_name(cls: type) -> str | None:
     try:
         return get_class_name(cls)
@@ -409,7 +422,7 @@ class Decoder:
         self._classes: dict[tuple[str, str], Any] = {}
 
     def decode_definition(self, node: Any) -> Any:
-        """Decode a value from a definition, in which the tags `data` and `call` may name types and functions.
+        """Decode a value from a definition, in which the tag `data` may name a type.
 
         Raises:
             SerializationError: See `decode`.
@@ -426,8 +439,7 @@ class Decoder:
         if tag == "parameter":
             with open(self._store.locate(node[VALUE]), "rb") as file:
                 return convert(json.load(file), node.get("as"))
-        value = self.decode_definition(node[VALUE])
-        return find_object(node["function"])(*value) if tag == "call" else self._build(tag, value, node)
+        return self._build(tag, self.decode_definition(node[VALUE]), node)
 
     def decode(self, node: Any) -> Any:
         """Return the Python value for the result of a task.

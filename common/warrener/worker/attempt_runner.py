@@ -14,10 +14,11 @@ from typing import Any, Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.fs.project_roots import current_project
 from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import AttemptOutcome
+from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
 from warrener.worker.executor import CallbackBasedExecutor, TaskExecutor
@@ -127,7 +128,8 @@ class AttemptRunner:
         if error is None and not _has_exceeded_timeout(attempt):
             try:
                 # This also applies after a stop request, because the work finished before it could be killed.
-                return results.build_success(output, _get_duration_s(attempt))
+                max_bytes = MAX_OUTPUT_BYTES if attempt.dispatch.history is None else MAX_TURN_BYTES
+                return results.build_success(output, _get_duration_s(attempt), max_bytes)
             except BaseException as output_error:  # noqa: BLE001 - serializing the output may run user code
                 return results.build_failure_from_error(output_error, _get_duration_s(attempt))
         if error is None or (attempt.interrupted and not _is_own_exit(error)):

@@ -77,13 +77,13 @@ class AttemptResult(NamedTuple):
         return report.model_copy(update={"usage": self.usage, "progress": self.progress})
 
 
-def build_success(output: Json, seconds: float) -> AttemptResult:
+def build_success(output: Json, seconds: float, max_bytes: int = MAX_OUTPUT_BYTES) -> AttemptResult:
     """Return a successful result, or a failure if the output is too large or is not valid JSON."""
     if output is None or output is True or output is False:
         return AttemptResult(AttemptOutcome.SUCCEEDED, output=output, seconds=seconds)
     try:
         raw = json.dumps(output, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
-        if len(raw) > MAX_OUTPUT_BYTES:
+        if len(raw) > max_bytes:
             return build_failure(FailureCause.REJECTED, _format_output_too_large(len(raw)), seconds)
         if duplicate_keys := _find_duplicate_json_keys(output):
             return build_failure(
@@ -140,6 +140,8 @@ def build_failure_from_error(error: BaseException, seconds: float) -> AttemptRes
             if isinstance(error, MissingContentError):
                 tasks = error.tasks[:MAX_MISSING_TASKS]
                 return result._replace(output=tasks, size_bytes=result.size_bytes + 11 * len(tasks))
+            if error.exception is not None:
+                result = result._replace(output=error.exception, size_bytes=result.size_bytes + MAX_OUTPUT_BYTES)
             return result._replace(blames_host=error.blames_host or _is_host_fault(error))
         return build_failure(FailureCause.ERROR, format_exception(error), seconds)._replace(
             blames_host=_is_host_fault(error)

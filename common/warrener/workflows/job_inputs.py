@@ -233,9 +233,9 @@ class InputResolver:
             OSError: If a file cannot be examined.
         """
         spec, absolute, self._is_private = self._spec, list[str](), is_private
-        if is_all := is_private and not spec.inputs:
+        if is_all := spec.gets_upstream or (is_private and not spec.inputs):
             earlier = (entry for entry in self._upstream.select(".") if not entry.tag or entry.task in direct)
-        given = [entry for entry in earlier if is_private and entry.path.partition("/")[0] != _VALUES_DIR]
+        given = [entry for entry in earlier if (is_private or is_all) and entry.path.partition("/")[0] != _VALUES_DIR]
         self._add(self._to_current((entry for entry in given if entry.base != CONFLICT), "." if is_all else ""))
         for name in filterfalse(is_url, spec.inputs):
             if name.startswith("/") and not self._is_in_directory(name):

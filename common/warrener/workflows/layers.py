@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 from warrener.messages.files import Layer, parse_task_files
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
@@ -66,7 +67,9 @@ class DependencyGraph:
     def from_rows(cls, rows: Collection[TaskRow], edges: Iterable[Edge]) -> DependencyGraph:
         """Return the graph of a run's top-level tasks."""
         tasks = {row.n: row.for_each if '"for_each"' in row.spec else {} for row in rows}
-        graph = cls(tasks, edges, [row.n for row in rows if row.policy.is_finally])
+        has_driver = any(row.policy.is_driver for row in rows)  # Its calls come after the task that publishes.
+        last = [row.n for row in rows if row.policy.is_finally or (has_driver and row.name == PUBLISH_TASK_NAME)]
+        graph = cls(tasks, edges, last)
         graph.readers = {row.n: f"{row.name}[]" for row in rows if may_be_stored_list(tasks[row.n])}
         return graph
 

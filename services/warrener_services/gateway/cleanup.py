@@ -106,9 +106,10 @@ def _load_roots(project: str, now: datetime, keep_since: datetime, tx: Transacti
     for run, text, wait_state in tx.file_references.iter_task_files(kept):
         files = parse_task_files(text)
         roots.manifests.update((files.outputs, files.inputs))
-        if wait_state and '"merged_' in wait_state:
+        if wait_state and '"manifest"' in wait_state:
             state = parse_wait_state(wait_state)
-            roots.manifests.update(one.manifest for one in (state.merged_inputs, state.merged_outputs) if one)
+            owners = (state.merged_inputs, state.merged_outputs, state.call)
+            roots.manifests.update(one.manifest for one in owners if one and one.manifest)
         if run in essential and files.outputs not in ("", UNKNOWN_MANIFEST):
             roots.required[files.outputs] = run
     for entry in tx.events.results.find(MAX_INT32, project=project):

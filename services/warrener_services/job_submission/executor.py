@@ -49,6 +49,7 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.command_words import list_stderr_targets
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.checkpoints import StoredCheckpoints
+from warrener_services.job_submission.drivers import DriverJobs, DriverProcesses, StartedJob
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.inherited_env import InheritedEnv
 from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
@@ -136,6 +137,8 @@ class JobExecutor:
         self._inherited_env = InheritedEnv(inherit_all=inherit_env, is_remote=self._is_remote)
         self._functions = FunctionJobs(files, remote_python)
         self._checkpoints = StoredCheckpoints(files)
+        jobs = DriverJobs(self._start_driver, self._extend_job_lease, self._remove_driver, _raise_driver_failure)
+        self.drivers = DriverProcesses(jobs, files, self._functions)
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._lost: dict[AttemptRef, JobLost] = {}
         """The batch jobs that were lost while no worker monitored them."""
@@ -151,6 +154,8 @@ class JobExecutor:
         dispatch = assignment.dispatch
         if dispatch.is_confined and assignment.ref not in self._handles:
             self._check_confinement()
+        if dispatch.history is not None:
+            return await self.drivers.execute(assignment, dispatch.history)
         if FILES_FIELD not in dispatch.body:
             return await self._execute_job(assignment)
         request, report = FilesRequest.model_validate(dispatch.body[FILES_FIELD]), partial(report_wait, assignment)
@@ -196,7 +201,32 @@ class JobExecutor:
             mounts = await run_in_thread(list_root_mounts, mounts, self._files.access)
         return replace(job, container=job.container._replace(mounts=mounts, is_confined=dispatch.is_confined))
 
-    async def _execute_job(self, assignment: AssignedAttempt) -> Json:
+    async def _start_driver(self, assignment: AssignedAttempt, on_staged: Callable[[], None]) -> StartedJob:
+        from warrener.targets.local import LocalTarget
+
+        if not isinstance(self._target, LocalTarget) or self._is_remote:
+            message = (
+                "a workflow function needs a job worker that runs jobs on its own host, but this one sends them to a "
+                "target; give that target a name, and start another job worker without one"
+            )
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        try:
+            job, handle, redactor = await self._launch(assignment, on_staged)
+            _raise_if_stopped(assignment)
+        except BaseException:
+            await _await_uninterrupted(self._remove_driver(assignment.ref))
+            raise
+        return StartedJob(job, handle, self._poller.get_exit_future(handle), self._target.open_output(handle), redactor)
+
+    async def _remove_driver(self, ref: AttemptRef) -> None:
+        if (handle := self._handles.get(ref)) is not None:
+            await self._kill_and_wait(handle, "revoked")
+        await self._remove_attempt(ref)
+
+    async def _launch(
+        self, assignment: AssignedAttempt, on_staged: Callable[[], None] = lambda: None
+    ) -> tuple[Job, JobHandle, SecretRedactor]:
+        """Give an attempt's job its files and start it, or reattach to it."""
         self._report_initial_status(assignment)
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
         if self._environments is not None and assignment.ref not in self._handles:
@@ -207,9 +237,13 @@ class JobExecutor:
         spec = apply_default_image(assignment.parse_spec(JobSpec), self._default_image)
         if assignment.ref not in self._handles:
             job = await self._stage_inputs(assignment, spec, job)
+        on_staged()
         self._redactors[assignment.ref] = redactor
         del spec  # Free the memory, because thousands of jobs may be queued at the target for days.
-        handle = await self._start(assignment, job)
+        return job, await self._start(assignment, job), redactor
+
+    async def _execute_job(self, assignment: AssignedAttempt) -> Json:
+        job, handle, redactor = await self._launch(assignment)
         crash_point("worker.started")
         assignment.timeout_start_s = asyncio.get_running_loop().time()
         # Only these fields are needed from here on.
@@ -289,9 +323,12 @@ class JobExecutor:
         assignment.failure_note = await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
 
     async def extend_lease(self, assignment: AssignedAttempt) -> None:
-        handle = self._handles.get(assignment.ref)
-        if handle is not None and isinstance(self._target, LeaseEnforcingTarget):
-            await self._target.extend_lease(handle, _get_lease_deadline_s(assignment))
+        if not await self.drivers.extend_lease(assignment) and assignment.ref in self._handles:
+            await self._extend_job_lease(self._handles[assignment.ref], _get_lease_deadline_s(assignment))
+
+    async def _extend_job_lease(self, handle: JobHandle, until_s: float) -> None:
+        if isinstance(self._target, LeaseEnforcingTarget):
+            await self._target.extend_lease(handle, until_s)
 
     async def recover(self) -> Sequence[AssignedAttempt]:
         recovered: list[AssignedAttempt] = []
@@ -307,8 +344,11 @@ class JobExecutor:
                 await self._clean_up_job(handle)
                 continue
             try:
-                recovered.append(self._decode_assignment(handle))
-                self._handles[handle.ref] = handle
+                assignment, self._handles[handle.ref] = self._decode_assignment(handle), handle
+                if assignment.dispatch.body.get("is_driver"):  # Its pipes are closed, and its turn is repeated.
+                    await self._remove_driver(handle.ref)
+                else:
+                    recovered.append(assignment)
             except (ValueError, KeyError, TypeError, RecursionError) as error:
                 await self._discard_unreadable(handle, error)
         self._has_recovered = True
@@ -344,6 +384,10 @@ class JobExecutor:
         return await self._files.examine(request, self._inherited_env.select(env))
 
     async def clean_up(self, ref: AttemptRef) -> None:
+        if not self.drivers.owns_job_of(ref):
+            await self._remove_attempt(ref)
+
+    async def _remove_attempt(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)
         # Inputs may have been staged even if the job never started.
         await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))
@@ -481,7 +525,7 @@ class JobExecutor:
                 "worker": self._worker,
                 "instance_id": assignment.instance_id,
                 "token": assignment.token,
-                "dispatch": assignment.dispatch.model_dump(mode="json", exclude_defaults=True),
+                "dispatch": assignment.dispatch.model_dump(mode="json", exclude_defaults=True, exclude={"history"}),
             }
         )
 
@@ -499,6 +543,12 @@ class JobExecutor:
             lease_until_s=handle.lease_until_s,
             log=discard_log,  # The worker replaces this with its own log function.
         )
+
+
+def _raise_driver_failure(assignment: AssignedAttempt, started: StartedJob, stderr_tail: str) -> None:
+    _resolve_output(
+        assignment, started.job, started.exit.result(), started.reader, stderr_tail, redactor=started.redactor
+    )
 
 
 def _resolve_output(
@@ -527,7 +577,7 @@ def _resolve_output(
             ended, part, assignment.exit_summary = select_deciding_step(ended, spec)
     assignment.usage = _build_usage(ended, job)
     if spec.function is not None and part is None:
-        raise_function_error(ended, reader)
+        raise_function_error(ended, reader, redactor)
     output = get_job_output(
         ended,
         reader,

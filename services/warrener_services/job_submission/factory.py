@@ -79,4 +79,5 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             default_image=provider.default_image,
         )
         stack.push_async_callback(executor.file_requests.aclose)
+        stack.push_async_callback(executor.drivers.aclose)
         yield executor

@@ -94,10 +94,13 @@ class FunctionJobs:
             "outputs": spec.outputs,
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
+            "is_driver": spec.is_driver,
         }
         text = dump_json(request)
         parts = (text[start : start + _ENV_VALUE_CHARS] for start in range(0, len(text), _ENV_VALUE_CHARS))
-        env = {**spec.env, **{f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}}
+        # A workflow function must iterate over a set in the same order when it is replayed. It shares its preloaded
+        # libraries with its tasks, so these get the same seed.
+        env = {"PYTHONHASHSEED": "0", **spec.env, **{f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}}
         argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(code["sdk"]))
         return spec.model_copy(update={"argv": argv, "env": env})
 
@@ -155,11 +158,25 @@ class FunctionJobs:
         references = [*iter_references([*spec.kwargs.values()])]
         upstream = await files.load(dispatch.layers) if references else FileView()
         constants = ValueStore(self.get_code_dirs(dispatch, spec)["code"] / VALUES_DIR)
-        found: dict[str, list[Entry]] = {}
-        while pending := {digest: one for one in references if (digest := get_digest(one)) not in found}:
-            for digest, reference in pending.items():
-                if reference.keys() & {"task", "parameter"}:
-                    found[digest] = [await self._download(dispatch, reference, files.local, report_wait)]
+        found = {
+            get_digest(reference): [await self._download(dispatch, reference, files.local, report_wait)]
+            for reference in references
+            if reference.keys() & {"task", "parameter"}
+        }
+        return await self.select_values(references, upstream, files, constants, found)
+
+    async def select_values(
+        self, references: Sequence[Mapping[str, Any]], upstream: FileView, files: RunFiles,
+        constants: ValueStore | None = None, downloaded: Mapping[str, list[Entry]] | None = None,
+    ) -> list[Entry]:  # fmt: skip
+        """Return the files of some stored values, and of those to which they refer in turn.
+
+        Raises:
+            SerializationError: If neither `upstream` nor `constants` nor `downloaded` has one.
+        """
+        found, seen = dict(downloaded or {}), set[str]()
+        while pending := {digest: one for one in references if (digest := get_digest(one)) not in seen}:
+            seen.update(pending)
             found |= await run_in_thread(_select_values, pending.keys() - found.keys(), upstream, constants)
             nested = [e for digest, one in pending.items() if one.get("nested") for e in found[digest] if e.digest]
             await files.fetch(nested)
@@ -212,6 +229,16 @@ class FunctionJobs:
                 assignment.files = assignment.files._replace(inputs=await files.save(recorded, is_durable=False))
         return warnings
 
+    async def check_missed_files(self, spec: JobSpec, patterns: Sequence[str]) -> None:
+        """Raise `TaskFailedError` if a workflow function has searched the project, which its host cannot see."""
+        unchecked = await run_in_thread(self._check_missed, spec, patterns, Manifest())
+        if searched := [pattern for pattern in unchecked if "*" in pattern]:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the workflow function looked for {searched[0]}, but its host cannot see the workflow's directory; "
+                "add that to the inputs of @workflow",
+            )
+
     def _check_missed(self, spec: JobSpec, patterns: Sequence[str], inputs: Manifest) -> Sequence[str]:
         """Raise `TaskFailedError` if a pattern matches a file that was not sent. Return the unchecked patterns."""
         try:
@@ -237,10 +264,12 @@ def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:
     return project_dir is None and spec.workdir is None and spec.directory is not None
 
 
-def _select_values(digests: Iterable[str], upstream: FileView, constants: ValueStore) -> dict[str, list[Entry]]:
+def _select_values(digests: Iterable[str], upstream: FileView, constants: ValueStore | None) -> dict[str, list[Entry]]:
     """Return the files of stored values. A constant needs none, because it is in the code package."""
     found = {digest: upstream.select(f"{VALUES_DIR}/{digest}") for digest in digests}
-    if absent := [digest for digest, entries in found.items() if not entries and not constants.contains(digest)]:
+    if absent := [
+        digest for digest, entries in found.items() if not (entries or (constants and constants.contains(digest)))
+    ]:
         raise SerializationError(
             f"no upstream task has stored the value {absent[0][:12]}; rerun the one that returned it"
         )
@@ -296,7 +325,8 @@ def _check_not_stale(read: Iterable[Entry], upstream: FileView, dispatch: Dispat
 def _read_sdk() -> tuple[str, dict[str, bytes]]:
     """Return a directory name for the modules that function jobs import, and their source by path."""
     root = resources.files("warrener")
-    modules = {"warrener/__init__.py": (root / "__init__.py").read_bytes()}
+    names = ("__init__.py", "core/__init__.py", "core/errors.py")
+    modules = {f"warrener/{name}": root.joinpath(name).read_bytes() for name in names}
     for name, directory in (("warrener/sdk", root / "sdk"), ("fallback/cloudpickle", resources.files("cloudpickle"))):
         modules |= {
             f"{name}/{file.name}": file.read_bytes() for file in directory.iterdir() if file.name.endswith(".py")

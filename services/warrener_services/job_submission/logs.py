@@ -143,6 +143,10 @@ class JobLogFollower:
         """Whether the log is longer than what the database keeps."""
         return self._remaining_bytes <= 0
 
+    def continue_in(self, assignment: AssignedAttempt) -> None:
+        """Forward the job's further output to the log of another attempt."""
+        self._assignment, self._remaining_bytes = assignment, LIVE_LOG_BYTES
+
     def read(self, *, ended: bool) -> None:
         """Read some of the job's new output into the buffer.
 

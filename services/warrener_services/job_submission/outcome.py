@@ -11,6 +11,7 @@ If a job has several steps, one of them determines the outcome:
 
 from __future__ import annotations
 
+import base64
 import json
 import signal
 from contextlib import suppress
@@ -84,7 +85,7 @@ def get_job_output(
     return output
 
 
-def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader) -> None:
+def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader, redactor: SecretRedactor) -> None:
     """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.job`."""
     if isinstance(status, JobLost) or status.exit_code != 1 or status.stop_reason is not None or status.out_of_memory:
         return
@@ -93,7 +94,19 @@ def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader)
     except TaskFailedError:
         return
     if isinstance(answer, dict) and isinstance(message := answer.get("error"), str):
-        raise TaskFailedError(FailureCause.ERROR if answer.get("retry") else FailureCause.REJECTED, message)
+        error = TaskFailedError(FailureCause.ERROR if answer.get("retry") else FailureCause.REJECTED, message)
+        exception = answer.get("exception")
+        # A secret in the exception cannot be redacted in its pickle, so only its class and its message are passed on.
+        if isinstance(exception, dict) and _has_secret(exception, redactor):
+            texts = {name: redactor.redact_text(str(exception.get(name))) for name in ("message", "traceback")}
+            exception = {"classes": exception.get("classes"), **texts}
+        error.exception = exception
+        raise error
+
+
+def _has_secret(exception: dict[str, Json], redactor: SecretRedactor) -> bool:
+    text = base64.b64decode(str(exception.get("pickle", ""))).decode(errors="replace")
+    return redactor.is_in_result(exception) or redactor.redact_text(text) != text
 
 
 def get_function_result(output: Json) -> Json:

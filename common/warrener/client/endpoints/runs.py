@@ -743,15 +743,13 @@ class AsyncRun:
         has_succeeded = result is not None and result.state == RunState.SUCCEEDED
         if not has_succeeded and (failure := build_run_error(await self._get_final_status(deadline_s))):
             raise failure
-        if self._traced is not None:
-            definition, package = self._traced.definition.definition, self._traced.package
-        elif not self._is_found or "returns" not in (definition := await self._load_definition()):
+        from warrener.client.workflow_files import has_driver
+
+        if self._traced is None and not (self._is_found and has_driver(await self._load_definition())):
             return result.outputs if has_succeeded and result and result.outputs is not None else await self.outputs()
-        else:
-            package = None
         from warrener.client.endpoints.return_values import read_run_result
 
-        return await read_run_result(self._client, self.id, definition, package)
+        return await read_run_result(self._client, self.id)
 
     async def _load_definition(self) -> dict[str, Json]:
         run = await self._client.get_status(self.id, max_tasks=0)

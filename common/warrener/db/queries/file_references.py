@@ -51,7 +51,7 @@ class FileReferenceQueries(BaseQueries):
 
     def iter_task_files(self, ids: Collection[str]) -> Iterator[tuple[RunId, str | None, str | None]]:
         """Yield `run`, `files` and `wait_state` of those tasks of some runs that may refer to manifests."""
-        has_manifests = tasks.c.files.is_not(None) | tasks.c.wait_state.contains('"merged_', autoescape=True)
+        has_manifests = tasks.c.files.is_not(None) | tasks.c.wait_state.contains('"manifest"')
         query = select(*tasks.c["run", "files", "wait_state"]).where(self._is_in(tasks.c.run, ids), has_manifests)
         yield from ((row.run, row.files, row.wait_state) for row in self._connection.execute(query))
 

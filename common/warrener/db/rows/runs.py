@@ -122,6 +122,8 @@ class RunRow:
     """The administrator or the service account that submitted the run on behalf of its owner."""
     continues: RunId | None = None
     """For a linked run, the earlier run that it continues with another definition or other parameters."""
+    repeated_tasks: str | None = None
+    """For a linked run, the names of the earlier run's tasks that a user wants to run again, as a JSON list."""
     env_id: str | None = None
     """The random ID under which a local server keeps the environment variables of a top-level run's command."""
     waits_for_env: bool | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -31,6 +32,8 @@ from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
 DependencyEdge = tuple[RunId, int, int, EdgeCondition | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
+_CALL_SUFFIX_PATTERN = re.compile(r"-\d+(?=$|[.\[])|\[[^\]]*\]")
+"""What tells the calls of one function apart, as in `fit-2[7]`."""
 WORK_STATES = IN_FLIGHT_STATES - {TaskState.CANCELLING}
 """The states in which an attempt is in flight and is meant to finish."""
 
@@ -127,6 +130,8 @@ class TaskRow:
     @property
     def history_name(self) -> str:
         """The name under which run times and resource use are recorded. All items of a map use the map's name."""
+        if self.policy.is_call:
+            return _CALL_SUFFIX_PATTERN.sub("", self.name)
         return self.name if self.parent is None else self.name.partition("[")[0]
 
     def parse_spec(self) -> dict[str, Any]:

@@ -90,7 +90,6 @@ from warrener.workflows.spec.software import merge_software
 from warrener.workflows.spec.task import TaskSpec, apply_inheritance, get_limit_family
 from warrener.workflows.spec.template_checks import (
     find_constant_date_formats,
-    find_invalid_returns,
     find_unrendered_templates,
 )
 from warrener.workflows.spec.triggers import find_self_loops, parse_trigger
@@ -481,7 +480,6 @@ def _parse_definition(
         if workflow is not None and not problems:
             variables = {task.name: task.for_each.variables for task in workflow.tasks if task.for_each is not None}
             problems.extend(find_unrendered_templates(definition, variables))
-            problems.extend(find_invalid_returns(definition))
         validate_constant_templates(tasks, eval_budget, problems)
         _validate_schedule_and_trigger(
             definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None

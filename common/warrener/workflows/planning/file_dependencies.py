@@ -133,7 +133,8 @@ def infer_file_dependencies(
 
 def _find_unproduced_results(tasks: Sequence[TaskSpec], matcher: _FileMatcher) -> Iterator[ValidationProblem]:
     """Yield a problem for each entry of `publish` that no task writes in time. The publish task is the last one."""
-    if not tasks or tasks[-1].name != PUBLISH_TASK_NAME or any(task.policy.generates_tasks for task in tasks):
+    is_open = any(task.policy.generates_tasks or task.policy.is_driver for task in tasks)
+    if not tasks or tasks[-1].name != PUBLISH_TASK_NAME or is_open:
         return
     uses = [*matcher.iter_inputs(len(tasks) - 1)]
     for use in () if matcher.parser.needs_params else uses:  # Otherwise this is checked when a run is planned.

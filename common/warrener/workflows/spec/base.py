@@ -14,7 +14,7 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 
 UNSUPPORTED_FIELDS = {
     "workflow": ("target",),
-    "task": ("pool", "wait", "gang", "preemptible", "user"),
+    "task": ("pool", "gang", "preemptible", "user"),
     "env": (),
     "approve": ("by",),
 }

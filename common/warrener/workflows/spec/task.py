@@ -72,6 +72,7 @@ from warrener.workflows.spec.task_kinds import (
     ResourcesSpec,
     StageItemSpec,
     SwitchSpec,
+    WaitSpec,
     Workdir,
     drop_auto_memory,
     get_section_name,
@@ -305,6 +306,8 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """A call of a Python function in your own worker."""
     external: Annotated[Any, JsonSchemaTypeHint(ExternalJobSpec)] = None
     """A job that an external system runs."""
+    wait: Annotated[Any, JsonSchemaTypeHint(WaitSpec)] = None
+    """Does no work, and only waits for the task's `delay`, `awaits` or `approve`. Write `wait: {}`."""
     driver: Annotated[Any, JsonSchemaTypeHint(DriverSpec)] = None
     """Keeps the run open while an outside program, such as Snakemake, supplies its tasks. Write `driver: {}`."""
     switch: Annotated[Any, JsonSchemaTypeHint(SwitchSpec)] = None

@@ -224,6 +224,7 @@ LITERAL_FIELDS = {
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.WORKFLOW: {"name"},
     TaskKind.APPROVE: {"fields"},
+    TaskKind.WAIT: {"question"},
     TaskKind.DRIVER: set[str](),
 }
 """The fields of each kind that are never rendered as templates, mostly because source code is full of braces."""
@@ -653,6 +654,10 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """The keyword arguments for `function`."""
     fingerprint: SkipJsonSchema[DigestText | None] = None
     """A digest of the code that `function` uses. It replaces the digest of the whole package in the cache key."""
+    is_driver: SkipJsonSchema[bool] = False
+    """Whether `function` is a workflow. See `warrener.sdk.driver`."""
+    gets_upstream: SkipJsonSchema[bool] = False
+    """Whether all outputs of the upstream tasks are inputs, because a driver has selected these tasks."""
     python: SkipJsonSchema[str] = ""
     """See `UploadSpec.python`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
@@ -824,6 +829,15 @@ class ApprovalInputSpec(TaskKindSpec):
     fields: dict[str, Json] = Field(min_length=1, max_length=100)
 
 
+class WaitSpec(TaskKindSpec):
+    """A task that does no work. It succeeds when its `delay`, its `awaits` and its `approve` let it start."""
+
+    question: str = Field(default="", max_length=2_000)
+    """What the person who approves it is asked."""
+    state: SkipJsonSchema[bool] = False
+    """Whether a workflow function uses it to get its state."""
+
+
 class DriverSpec(TaskKindSpec):
     """A driver task has no settings besides the task's `lease`."""
 
@@ -836,6 +850,7 @@ KIND_SPECS: dict[TaskKind, type[TaskKindSpec]] = {
     TaskKind.SWITCH: SwitchSpec,
     TaskKind.WORKFLOW: SubWorkflowSpec,
     TaskKind.APPROVE: ApprovalInputSpec,
+    TaskKind.WAIT: WaitSpec,
     TaskKind.DRIVER: DriverSpec,
 }
 """The spec model for each task kind."""

@@ -329,7 +329,10 @@ class TaskParser:
         if task.group is not None and self._is_misspelled_group(task.group):
             message = f"there is no group '{task.group[:80]}' in groups:"
             self.problems.append(ValidationProblem((*path, "group"), message, task.group, self.groups))
-        groups = tuple(group for group in ("", task.group) if group in self.groups)
+        is_driver = spec.get("is_driver") is True
+        if is_driver and len(self.raw_tasks) > 1:
+            self.problems.append(ValidationProblem(path, "a driver must be the only task of its workflow"))
+        groups = tuple(group for group in ("", task.group) if group in self.groups and not is_driver)
         if (for_each := task.for_each) is not None:
             self.problems.extend(validate_item_source(for_each, (*path, "for_each")))
             if for_each.max_parallel is not None:
@@ -339,6 +342,7 @@ class TaskParser:
             "groups": groups,
             "group": None if task.group in groups else task.group,
             "uses_events": bool(data),
+            "is_driver": is_driver,
             "auto_memory": _get_memory_growth(task.retries.grow) if has_auto_memory else None,
             "outer_workflows": self.inherited.workflows,
             "requires": tuple(dict.fromkeys((*self.inherited.requires, *task.requires))),

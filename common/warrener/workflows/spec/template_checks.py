@@ -59,7 +59,6 @@ _WORKFLOW_FIELDS: FieldTree = {
     "workflows": _EXEMPT,
     "directory": _EXEMPT,
     "publish": _RENDERED,
-    "returns": _RENDERED,
     "awaits": _AWAITS_FIELDS,
     "defaults": _mark_rendered("limits", *SOFTWARE_FIELDS),
     "concurrency": _mark_rendered("key"),
@@ -84,22 +83,6 @@ def find_unrendered_templates(
         if TEMPLATE_OPEN in repr(task):
             names = ["attempt", *item_variables.get(name, ()), *(FIRST_ITERATION_CONTEXT if task.get("repeat") else ())]
             yield from _search(task, _get_task_field_tree(task), ("tasks", name), names)
-
-
-def find_invalid_returns(definition: Mapping[str, Any]) -> Iterator[ValidationProblem]:
-    """Yield the problems of the templates in `returns`, which would otherwise show only after the run has succeeded."""
-    for path, text in iter_strings(definition.get("returns"), ("returns",)):
-        if TEMPLATE_OPEN not in text:
-            continue
-        try:
-            used = compile_template(text).references
-        except TemplateError as error:
-            yield ValidationProblem(path, str(error))
-            continue
-        for noun, names, field in (("parameter", used.params, "params"), ("task", used.tasks, "tasks")):
-            known = definition.get(field) or {}
-            for name in sorted(names - {"*", *known}):
-                yield ValidationProblem(path, f"there is no {noun} '{format_name(name)}'", name, known)
 
 
 def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:

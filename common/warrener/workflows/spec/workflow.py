@@ -169,8 +169,6 @@ class WorkflowFieldsSpec(SpecModel):
     """The digests of the embedded lists of items and packages, by their paths. The client sets this field."""
     publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
     """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
-    returns: Any = None
-    """The result of a Python workflow. The client renders its templates when the run has succeeded."""
     notify: NotifySpec | None = None
     """The email addresses and webhooks that are notified when a run fails, ends or is late."""
     site: SiteName = ""
@@ -392,7 +390,7 @@ def _build_publish_task(
     policy = TaskPolicy(join=JoinMode.NONE_FAILED, task_class=header.task_class)
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
     # Generated tasks may produce results too. All other dependencies follow from the files.
-    generators = (name for name, task in header.tasks.items() if isinstance(task, dict) and task.get("generates_tasks"))
+    generators = (task.name for task in tasks if task.policy.generates_tasks or task.policy.is_driver)
     return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, tuple(map(Dependency, generators)), policy=policy),)
 
 

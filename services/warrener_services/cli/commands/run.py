@@ -167,15 +167,13 @@ def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: b
 def _format_return_value(done: FinishedRun, workflow: LoadedWorkflow) -> dict[str, str] | None:
     """Return what the summary shows of a Python workflow's result, or `None` for any other workflow."""
     from warrener.client.results import load_run_result
+    from warrener.client.workflow_files import has_driver
     from warrener.sdk.encoding import SerializationError
 
-    definition = workflow.definition.definition
-    if "returns" not in definition:
+    if not has_driver(workflow.definition.definition):
         return None
     try:
-        value = (
-            load_run_result(done.client, done.id, definition, workflow.package) if done.summary.has_succeeded else None
-        )
+        value = load_run_result(done.client, done.id) if done.summary.has_succeeded else None
     except (SerializationError, WarrenerError) as error:  # The run has succeeded nevertheless.
         return {"Returned": f"a value that cannot be shown ({format_one_line(str(error), 400)})"}
     short = reprlib.Repr()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import json
 import sys
-from collections.abc import Mapping
 from contextlib import redirect_stdout
 from functools import partial
 from pathlib import Path
@@ -33,11 +32,8 @@ from warrener_services.cli.options import (
 
 if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow
-    from warrener.core.json_utils import Json
     from warrener.core.validation_messages import ValidationProblem
-    from warrener.sdk.decorators import WorkflowFunction
     from warrener.workflows.planning.definition import WorkflowDefinition
-    from warrener.workflows.spec.params import ParamSpec
 
 
 _EPILOG = """
@@ -254,7 +250,7 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
     """Return the valid workflows of a file, or raise `InvalidWorkflowError` with the problems of all of them."""
     from warrener.client.endpoints.uploads import SubmissionCodeAndValues
     from warrener.client.requests import is_python_workflow
-    from warrener.client.workflow_files import find_python_workflows, split_workflow_name
+    from warrener.client.workflow_files import find_python_workflows, load_python_workflow, split_workflow_name
     from warrener_services.cli.input_parsing import read_definition, read_params
 
     attachments = SubmissionCodeAndValues(env=env)
@@ -267,7 +263,13 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
     for workflow in find_python_workflows(*split_workflow_name(file)):
         try:
             with redirect_stdout(sys.stderr):
-                definitions.append(_trace_for_validation(workflow, attachments.workflow_fields, pairs))
+                loaded = load_python_workflow(
+                    workflow,
+                    read_params=(lambda declared: read_params(declared, pairs, None)) if pairs else None,
+                    check=partial(_find_problems, pairs=[]),
+                    overrides=attachments.workflow_fields,
+                )
+            definitions.append(loaded.definition)
         except InvalidWorkflowError as error:
             problems += error.problems
     if problems:
@@ -285,29 +287,3 @@ def _find_problems(definition: WorkflowDefinition, pairs: list[str]) -> list[Val
         *find_unknown_references(definition),
         *find_missing_inputs(definition, read_params(definition.params, pairs, None)),
     ]
-
-
-def _trace_for_validation(
-    workflow: WorkflowFunction[..., Any], overrides: dict[str, Json], pairs: list[str]
-) -> WorkflowDefinition:
-    """Trace a Python workflow as for a deployment or, if it needs the values of its parameters, as for a run."""
-    from warrener.client.tracing.errors import ParameterValueNeededError
-    from warrener.client.workflow_files import load_python_workflow
-    from warrener_services.cli.input_parsing import read_params
-
-    load = partial(load_python_workflow, workflow, check=partial(_find_problems, pairs=[]), overrides=overrides)
-    if pairs:
-        return load(read_params=lambda declared: read_params(declared, pairs, None)).definition
-    try:
-        return load().definition
-    except ParameterValueNeededError as error:
-        if workflow.settings.get("schedule") or workflow.settings.get("on"):
-            raise
-        print_stderr(f"warning: {workflow.name} can be run, but not deployed: {error}")
-
-    def use_defaults(declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
-        if missing := " ".join(f"-p {name}=…" for name, param in declared.items() if param.required):
-            raise InvalidWorkflowError([f"{workflow.name} can be checked only with its parameters; add {missing}"])
-        return {}
-
-    return load(read_params=use_defaults).definition

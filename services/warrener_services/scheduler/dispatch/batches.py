@@ -32,6 +32,7 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
     has_attempt_spec,
 )
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
+from warrener_services.scheduler.lifecycle.history import serialize_page
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
 from warrener_services.scheduler.lifecycle.upstream_files import list_layers
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
@@ -177,6 +178,8 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"layers":{dump_json(layers)}'
     if claim and row.kind in (TaskKind.JOB, TaskKind.STAGE) and '"code"' in spec:
         own_fields += _serialize_upload_address(tick, row, json.loads(spec))
+    if policy.is_driver:
+        own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:
         if not has_fast_inputs(row):
             own_fields += ',"is_fast":false'

@@ -40,6 +40,7 @@ from warrener_services.scheduler.lifecycle.file_requests import handle_missing_f
 from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
+from warrener_services.scheduler.lifecycle.turns import apply_turn
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
     get_expected_s,
@@ -62,7 +63,7 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
         row = tick.state.attempts.get(report.task, report.attempt)
         if row is None or not verify_attempt_token(tick, row, message.worker, report):
             unmatched.append(report)
-        elif not row.templated and not row.policy.generates_tasks:
+        elif not (row.templated or row.policy.generates_tasks or row.policy.is_driver):
             _accept(tick, message, row, report)
         elif tick.cpu.allows(row):
             with tick.cpu.step(row):
@@ -98,6 +99,13 @@ def apply_postponed_reports(tick: Tick) -> None:
         handle_reports(tick, message.model_copy(update={"reports": [report]}))
 
 
+def _keep_exception(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
+    """Remember the exception of a workflow function's call, in case this attempt is its last."""
+    if row.policy.is_call and report.outcome is AttemptOutcome.FAILED:
+        exception = _serialize_output(report.output) or ""
+        tick.attempts.exceptions[row.ref] = report.output if 0 < len(exception) <= MAX_OUTPUT_BYTES else None
+
+
 def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str) -> None:
     """Change a task's state according to its worker's report and its retry policy."""
     if report.job is not None:
@@ -118,6 +126,10 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         started_at = max(started_at, row.dispatched_at)
     # Short function calls run without a lease, so the row has no worker.
     worker = row.worker if row.instance_id else WorkerName(reporter)
+    if row.policy.is_driver and report.outcome is AttemptOutcome.SUCCEEDED:
+        apply_turn(tick, row, report)
+        return
+    _keep_exception(tick, row, report)
     aborts = _abort_run_if_requested(tick, row, report)
     if report.outcome is AttemptOutcome.SUCCEEDED:
         output = _serialize_output(report.output)

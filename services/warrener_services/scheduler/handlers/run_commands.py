@@ -43,7 +43,7 @@ from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.append import plan_run
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import PARENT_RERUN_REASON, halt_child, resume_child
-from warrener_services.scheduler.lifecycle.drivers import find_driver, handle_drive
+from warrener_services.scheduler.lifecycle.drivers import check_driver_command, handle_drive
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.file_requests import IRREPRODUCIBLE_FIELD
 from warrener_services.scheduler.lifecycle.pausing import (
@@ -69,6 +69,7 @@ from warrener_services.scheduler.lifecycle.rerun import (
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results, request_halt
 from warrener_services.scheduler.lifecycle.site_pinning import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle.successors import approve_task, is_idle
+from warrener_services.scheduler.lifecycle.turns import interrupt_driver
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
@@ -89,8 +90,7 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
     if _must_wait_for_commit(tick, run, command):
         tick.state.schedule_poll(tick.now)
         return False
-    if command.action in _TASK_REOPENING_ACTIONS and (driver := find_driver(tick, run)) is not None:
-        problem = f"{driver.name} decides which of its tasks run; start that program again instead"
+    if command.action in _TASK_REOPENING_ACTIONS and (problem := check_driver_command(tick, run, command)):
         tick.audit_command(command, problem)
         if run.rerun_pending:  # The scheduler has asked for this rerun, and the run cannot go on without it.
             tick.runs.set_rerun_pending(run, is_pending=False)
@@ -266,7 +266,8 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     for row in rows:
         # Even a second cancellation spares `finally` tasks that are still waiting for the other tasks.
         waits = run.final_task_count is not None and row.policy.is_finally
-        if waits or (row.policy.is_teardown and not cancel_all):
+        is_cleaning_up = row.policy.is_driver and not cancel_all and interrupt_driver(tick, row, reason)
+        if waits or is_cleaning_up or (row.policy.is_teardown and not cancel_all):
             release_task(tick, row)  # The pause may have held this task.
         else:
             cancel_task(tick, row, reason, include_teardown=cancel_all)

@@ -10,17 +10,21 @@ A task that has added tasks cannot run again in the same run (`rerun.reject_gene
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from operator import itemgetter
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.validation_messages import format_path
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow
+from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.events.workflow_links import list_run_windows, validate_run_windows
 from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -30,21 +34,130 @@ from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener_services.scheduler.lifecycle.admission import check_installation_support
 from warrener_services.scheduler.lifecycle.expansion import build_item_rows, build_task_row, get_parent_deadline
+from warrener_services.scheduler.lifecycle.helper_tasks import load_task
+from warrener_services.scheduler.lifecycle.history import get_driver_state, update_driver
 from warrener_services.scheduler.lifecycle.rerun import InvalidStateError, RunGraph, load_run_graph, reopen_tasks
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.successors import is_joining
+from warrener_services.scheduler.state.run_times import get_planned_duration_s
 from warrener_services.scheduler.tick.tick import Tick
 
+_SHARED_FIELDS = ("workflow", "code", "directory", "directory_inode", "max_parallel", "task_class", "site", "defaults")
+"""The top-level fields of a run's definition that apply to the tasks of its driver."""
+_CONTROL_FIELDS = frozenset(
+    {"needs", "for_each", "repeat", "generates_tasks", "abort_on", "switch", "workflow", "driver", "is_driver"}
+)
+_CALL_NAME = "call"
+_CALL_PREFIX = re.compile(rf"^tasks\.{_CALL_NAME}(?:\.|: )")
 
-def append_tasks(
-    tick: Tick, run: RunRow, plan: RunPlan, paths_s: Sequence[float], dependents: Collection[str] = ()
-) -> None:
+
+class CallAppender:
+    """Adds the tasks of a driver to its run. Each is planned on its own, and can start at once.
+
+    The cost does not depend on the size of the run, and the definition of the run stays as it is.
+    """
+
+    def __init__(self, tick: Tick, run: RunRow) -> None:
+        self._tick, self._run, self._next = tick, run, tick.get_last_task_number(run.id) + 1
+        self._rows, self._edges = dict[int, TaskRow](), list[DependencyEdge]()
+        definition = json.loads(tick.runs.get_definition(run.digest) or "{}")
+        self._header = {name: definition[name] for name in _SHARED_FIELDS if name in definition}
+        self._builders: dict[str, TaskRow] = {}
+
+    def add(
+        self, name: str, fields: Mapping[str, Json], *,
+        needs: Collection[int] = (), after: Sequence[str] = (), group: str = "", is_cleanup: bool = False,
+        allow_failure: bool = True,
+    ) -> TaskRow:  # fmt: skip
+        """Add a task.
+
+        Args:
+            name: Its name.
+            fields: Its fields, as in a workflow file.
+            needs: The finished tasks to which it gets an edge.
+            after: The names of the tasks whose results are a part of its cache key.
+            group: The group in which it is shown.
+            is_cleanup: Whether it runs although the run is being cancelled.
+            allow_failure: Whether its failure raises no alert, because the driver may handle it.
+
+        Raises:
+            InvalidWorkflowError: If the task is invalid, or the installation cannot run it. Nothing is added then.
+        """
+        *builders, task = self._plan(name, fields)
+        spec = {**task.spec, "task": name} if task.is_unresolved else task.spec
+        for builder in builders:
+            row = self._get_builder(builder, is_cleanup=is_cleanup)
+            spec["task_numbers"] = {builder.name: row.n}
+        if after and "cache" in spec.get("data", ()):
+            spec["data"] = {**spec["data"], "cache": {**spec["data"]["cache"], "after": [*after]}}
+        changes = {"allow_failure": allow_failure, "survives_cancel": is_cleanup, "group": group or task.policy.group}
+        call = self._insert(replace(task, name=name, spec_json=dump_json(spec)), changes)
+        self._edges += ((call.run, n, call.n, None) for n in {*needs} if 0 < n < call.n and n not in self._rows)
+        for row in (self._builders[builder.name] for builder in builders):
+            if row.state not in FINAL_TASK_STATES:
+                row.fanout, call.unmet_needs = row.fanout + 1, 1
+                self._tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The fan-out is written with it.
+                self._edges = [edge for edge in self._edges if edge[1:3] != (row.n, call.n)]
+                self._edges.append((call.run, row.n, call.n, next(iter(task.conditions.values()), None)))
+        return call
+
+    def start(self) -> None:
+        """Start the tasks that have been added."""
+        self._tick.expand(self._run, self._rows.values(), self._edges)
+
+    def _plan(self, name: str, fields: Mapping[str, Json]) -> list[TaskPlan]:
+        """Return the env task of a task if it has one, and then the task itself."""
+        tick, run = self._tick, self._run
+        if name.startswith(GENERATED_TASK_PREFIX) or name.endswith("[]"):
+            raise InvalidWorkflowError(["this name is reserved; choose another"])
+        if unsupported := sorted(fields.keys() & _CONTROL_FIELDS):
+            raise InvalidWorkflowError([f"a driver's task cannot have {unsupported[0]}; the driver decides what runs"])
+        try:
+            document = {**self._header, "tasks": {_CALL_NAME: fields}}
+            definition = WorkflowDefinition.parse(document, locate=lambda path: format_path(path), add_converters=False)  # noqa: PLW0108 - it is not worth caching
+            windows = list_run_windows(document) if "awaits" in fields else ()
+            if problems := [
+                *check_installation_support(tick, definition),
+                *validate_run_windows(tick.tx, run, windows),
+            ]:
+                raise InvalidWorkflowError(problems)  # noqa: TRY301 - it gets the same treatment
+            plan = definition.plan({}, run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget())
+            return [*reversed(tick.prepare_plan(plan).tasks)]
+        except InvalidWorkflowError as error:
+            raise InvalidWorkflowError([_CALL_PREFIX.sub("", problem) for problem in error.problems]) from None
+
+    def _get_builder(self, task: TaskPlan, *, is_cleanup: bool) -> TaskRow:
+        """Return the task that builds an environment, and add one unless an earlier call has a usable one."""
+        tick, driver = self._tick, load_task(self._tick, self._run.id, 0)
+        assert driver is not None
+        if task.name not in self._builders:
+            known = get_driver_state(driver).builders or {}
+            n = known.get(task.name) or tick.tx.tasks.get_numbers_by_name(driver.run, [task.name]).get(task.name)
+            row = load_task(tick, driver.run, n)
+            if row is None or (row.state in FINAL_TASK_STATES and row.state is not TaskState.SUCCEEDED):
+                name = task.name if row is None else f"{task.name}-{self._next}"
+                row = self._insert(replace(task, name=name), {"survives_cancel": is_cleanup})
+            update_driver(tick, driver, builders={**known, task.name: row.n})
+            self._builders[task.name] = row
+        return self._builders[task.name]
+
+    def _insert(self, task: TaskPlan, changes: Mapping[str, Json]) -> TaskRow:
+        is_call = task.kind is not TaskKind.ENV
+        task = replace(
+            task, n=self._next, needs=(), policy=task.policy.model_copy(update={**changes, "is_call": is_call})
+        )
+        row = self._rows[task.n] = _insert_task(self._tick, self._run, task, get_planned_duration_s(task, None))
+        self._next += 1
+        return row
+
+
+def append_tasks(tick: Tick, run: RunRow, plan: RunPlan, paths_s: Sequence[float], dependents: Collection[str]) -> None:
     """Add those tasks of a plan that a run does not have yet, with their edges, and start the ones that can start.
 
     Args:
         tick: The current tick.
         run: The run to extend.
-        plan: The new tasks and, if there are any dependencies, all existing tasks.
+        plan: The new tasks and all existing ones.
         paths_s: The critical path of each task of the plan.
         dependents: The names of the existing tasks whose dependencies the new tasks extend.
 
@@ -52,32 +165,25 @@ def append_tasks(
         InvalidStateError: If the run would have too many tasks, or has a corrupt one. Nothing is changed in that case.
         InvalidWorkflowError: If the targets file or the scheduling policy rejects the plan.
     """
-    plan = tick.prepare_plan(plan)
-    # A driver sends thousands of batches without dependencies, which must not each load the whole run.
-    graph = _load_current_graph(tick, run) if any(task.needs for task in plan.tasks) else None
-    if graph is None:
-        numbers = dict(tick.tx.tasks.get_numbers_by_name(run.id, [task.name for task in plan.tasks]))
-    else:
-        numbers = {row.name: row.n for row in graph.rows.values() if row.parent is None}
+    plan, graph = tick.prepare_plan(plan), _load_current_graph(tick, run)
+    numbers = {row.name: row.n for row in graph.rows.values() if row.parent is None}
     names = [task.name for task in plan.tasks if task.name not in numbers]
     if run.tasks + len(names) > MAX_TASKS:
         raise InvalidStateError(f"a run can have at most {MAX_TASKS:,} tasks; continue in a new run")
     added = {name: n for n, name in enumerate(names, tick.get_last_task_number(run.id) + 1)}
     tasks = plan.renumber(numbers | added).tasks
-    deadline_at, rows = get_parent_deadline(tick, run), list[TaskRow]()
-    for task, path_s in zip(tasks, paths_s, strict=True):
-        if task.name in added:
-            rows.append(build_task_row(run, task, 0, path_s, tick.now, latest_deadline=deadline_at))
-            tick.tasks.insert(rows[-1])
-            tick.changes.maps.new_items.extend(build_item_rows(run, task))
-    run.tasks += len(rows)
-    run.unfinished += len(rows)
-    if graph is None:
-        tick.expand(run, rows, ())
-    else:
-        _connect_tasks(
-            tick, run, graph, rows, [task for task in tasks if task.name in added or task.name in dependents]
-        )
+    new = ((task, path_s) for task, path_s in zip(tasks, paths_s, strict=True) if task.name in added)
+    rows = [_insert_task(tick, run, task, path_s) for task, path_s in new]
+    _connect_tasks(tick, run, graph, rows, [task for task in tasks if task.name in added or task.name in dependents])
+
+
+def _insert_task(tick: Tick, run: RunRow, task: TaskPlan, path_s: float) -> TaskRow:
+    row = build_task_row(run, task, 0, path_s, tick.now, latest_deadline=get_parent_deadline(tick, run))
+    tick.tasks.insert(row)
+    tick.changes.maps.new_items.extend(build_item_rows(run, task))
+    run.tasks += 1
+    run.unfinished += 1
+    return row
 
 
 def _load_current_graph(tick: Tick, run: RunRow) -> RunGraph:

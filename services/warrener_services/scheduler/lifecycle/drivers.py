@@ -10,24 +10,23 @@ does not describe these tasks, the run cannot be rerun.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
-from warrener.core.json_utils import dump_json, parse_json_object
+from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import WORKERLESS_KINDS
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.plan import TaskPlan
-from warrener_services.scheduler.lifecycle.append import append_tasks, plan_run
+from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener_services.scheduler.lifecycle.append import CallAppender
+from warrener_services.scheduler.lifecycle.helper_tasks import load_task
 from warrener_services.scheduler.lifecycle.rerun import InvalidStateError
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
-from warrener_services.scheduler.state.run_times import get_planned_duration_s
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_TIMER_DELAY = timedelta(seconds=10)
@@ -42,6 +41,15 @@ def find_driver(tick: Tick, run: RunRow) -> TaskRow | None:
     return None if row is None else tick.tasks.get_current(row)
 
 
+def check_driver_command(tick: Tick, run: RunRow, command: RunCommand) -> str:
+    """Return why a command that can reopen tasks is impossible because the run has a driver, if it is."""
+    if (driver := find_driver(tick, run)) is not None:
+        return f"{driver.name} decides which of its tasks run; start that program again instead"
+    if command.action != "change" and (first := load_task(tick, run.id, 0)) is not None and first.policy.is_driver:
+        return f"its workflow function decides which tasks run; when the run has ended, use `warrener rerun {run.id}`"
+    return ""
+
+
 def handle_drive(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Execute a `drive` command. A run can get thousands, so only rejections are recorded in its audit log."""
     detail = parse_json_object(command.detail)
@@ -50,7 +58,7 @@ def handle_drive(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         driver = _get_active_driver(tick, run)
         _renew_lease(tick, driver)
         if definition is not None:
-            _add_tasks(tick, run, WorkflowDefinition.load_stored(definition))
+            _add_tasks(tick, run, definition["tasks"])
         elif detail.get("result"):
             _finish_run(tick, run, driver, RunState(detail["result"]), command.reason)
     except (InvalidStateError, InvalidWorkflowError) as error:
@@ -90,19 +98,16 @@ def _renew_lease(tick: Tick, driver: TaskRow) -> None:
     driver.due_at = tick.now + tick.config.get_lease(driver)
 
 
-def _add_tasks(tick: Tick, run: RunRow, batch: WorkflowDefinition) -> None:
-    """Add those tasks of a batch whose names the run does not have yet, and make them ready."""
-    plan = plan_run(tick, run, batch)
-    if dependent := next((task for task in plan.tasks if not _is_independent(task)), None):
-        raise InvalidStateError(
-            f"{dependent.name} cannot be sent to a worker as it is; a driver's tasks cannot have dependencies, "
-            "software to build, caching or control flow"
-        )
-    append_tasks(tick, run, plan, [get_planned_duration_s(task, None) for task in plan.tasks])
-
-
-def _is_independent(task: TaskPlan) -> bool:
-    return not (task.needs or task.is_unresolved or task.kind in WORKERLESS_KINDS or task.policy.generates_tasks)
+def _add_tasks(tick: Tick, run: RunRow, tasks: Mapping[str, Json]) -> None:
+    """Add those tasks of a batch whose names the run does not have yet."""
+    known, appender = tick.tx.tasks.get_numbers_by_name(run.id, tasks), CallAppender(tick, run)
+    if run.tasks + len(tasks) - len(known) > MAX_TASKS:
+        raise InvalidStateError(f"a run can have at most {MAX_TASKS:,} tasks; continue in a new run")
+    try:
+        for name in (name for name in tasks if name not in known):
+            appender.add(name, tasks[name], allow_failure=False)
+    finally:
+        appender.start()
 
 
 def _finish_run(tick: Tick, run: RunRow, driver: TaskRow, result: RunState, reason: str | None) -> None:

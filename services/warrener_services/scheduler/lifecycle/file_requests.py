@@ -62,7 +62,7 @@ _MAX_REASON_LENGTH = 500
 _RECHECK_DELAY = timedelta(seconds=1)
 _RECREATE_POLICY = {
     "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
-    "is_finally": False, "sets_result": False, "abort_on": None, "generates_tasks": False,
+    "is_call": False, "is_finally": False, "sets_result": False, "abort_on": None, "generates_tasks": False,
     "approve": None, "delay_s": None, "start_timeout_s": None,
 }  # fmt: skip
 """What distinguishes the policy of a recreating helper from that of its producer."""

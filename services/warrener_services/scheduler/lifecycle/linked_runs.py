@@ -5,12 +5,16 @@ Both keys come from `compute_cache_key`, and the earlier one has the digest of t
 dependency may stand for a side effect, so the keys also say which execution has produced each upstream result. A task
 that is not reused goes on to the result cache as usual.
 
+The calls of a workflow function are matched by their signatures instead, because their names depend on their order. The
+driver says which of them follow a call that has run again.
+
 A sub-workflow task always gets a new child run. That continues the earlier child run if nothing upstream ran again.
 """
 
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
@@ -18,8 +22,8 @@ from datetime import datetime
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
 from warrener.events.result_cache import CHANGED_OUTPUTS_REASON
@@ -32,12 +36,13 @@ from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.file_requests import check_upstream_files, request_input_digests
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task, load_tasks
+from warrener_services.scheduler.lifecycle.history import get_driver_state
 from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.lifecycle.waits import get_result_ticket, is_forced, list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 
-_REUSABLE_KINDS = (TaskKind.JOB, TaskKind.CALL, TaskKind.STAGE, TaskKind.APPROVE)
+_REUSABLE_KINDS = (TaskKind.JOB, TaskKind.CALL, TaskKind.STAGE, TaskKind.APPROVE, TaskKind.WAIT)
 
 
 def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
@@ -86,14 +91,32 @@ def find_continued_child(tick: Tick, row: TaskRow) -> RunId | None:
 
 def _find_earlier_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     """Return the task of the same name in the continued run, unless this one must run in any case."""
-    continued = tick.runs.read_many({row.run})[row.run].continues
-    if continued is None or row.attempt or row.policy.repeats or row.policy.is_finally or is_helper(row):
+    run, call = tick.runs.read_many({row.run})[row.run], row.wait_state.call
+    if run.continues is None or row.attempt or row.policy.repeats or row.policy.is_finally or is_helper(row):
+        return None
+    repeated = json.loads(run.repeated_tasks or "[]")
+    if row.name in repeated or row.policy.group in repeated:
+        tick.tasks.set_flag(row, TaskFlag.FORCED)
+    if row.policy.is_driver or (call is not None and not call.may_reuse):
         return None
     if row.run not in (known := tick.state.runs.continued_tasks):
-        known[row.run] = continued, tick.tx.tasks.get_all_numbers(continued)
-    earlier = load_task(tick, continued, known[row.run][1].get(row.name))
+        known[row.run] = run.continues, _list_continued_tasks(tick, run.continues, has_start=bool(repeated))
+    earlier = load_task(tick, run.continues, known[row.run][1].get(row.name if call is None else call.signature))
     is_comparable = earlier is not None and earlier.kind == row.kind and not (earlier.policy.repeats or earlier.fault)
     return earlier if is_comparable and not is_forced(tick, row) else None
+
+
+def _list_continued_tasks(tick: Tick, run: RunId, *, has_start: bool) -> dict[str, int]:
+    """Return the numbers of an earlier run's tasks by their names, or those of its calls by their signatures.
+
+    The calls of a `finally` or `except` block may have undone the earlier ones, such as the start of a cluster. None is
+    reused then, unless the user has said where to start.
+    """
+    driver = load_task(tick, run, 0)
+    if driver is None or not driver.policy.is_driver:
+        return dict(tick.tx.tasks.get_all_numbers(run))
+    rows = tick.tx.tasks.list_top_level(run) if has_start or not get_driver_state(driver).cleanup else ()
+    return {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in rows}
 
 
 def _is_reusable(row: TaskRow, earlier: TaskRow, body: Mapping[str, Json]) -> bool:
@@ -103,7 +126,9 @@ def _is_reusable(row: TaskRow, earlier: TaskRow, body: Mapping[str, Json]) -> bo
         return False
     if "publish" in body or find_attempt_variable(body) or row.wait_state.is_uncacheable or earlier.for_each:
         return False
-    has_run = earlier.dispatched_at or earlier.wait_state.cache_hit or earlier.kind == TaskKind.APPROVE
+    if row.kind == TaskKind.WAIT and (body.get("state") or row.wait_state.last_await):
+        return False
+    has_run = earlier.dispatched_at or earlier.wait_state.cache_hit or earlier.kind in WORKERLESS_KINDS
     return row.kind in _REUSABLE_KINDS and bool(has_run)
 
 
@@ -144,7 +169,7 @@ def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | 
         callers=(),
         input_digest=input_digest,
         input_parts={},
-        upstream=_list_upstream(tick, row, until),
+        upstream={} if row.policy.is_call else _list_upstream(tick, row, until),
         eval_budget=tick.cost.new_evaluation_budget(),
     )
 

@@ -47,6 +47,7 @@ from warrener_services.scheduler.lifecycle.file_requests import (
     send_input_queries,
 )
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
+from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
 from warrener_services.scheduler.lifecycle.linked_runs import check_earlier_result, inherit_awaited_values
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
@@ -222,6 +223,11 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         discard_items(tick, row)
     if row.kind == TaskKind.WORKFLOW and row.state is TaskState.CANCELLED:
         cancel_child(tick, row)
+    if row.wait_state.call is not None and (driver := record_call_end(tick, row)) is not None:
+        start_task(tick, driver)
+    if row.policy.is_driver:
+        end_history(tick, row)
+    commit_state(tick, row)
     if is_helper(row) and row.state in FINAL_TASK_STATES:
         for waiter in apply_helper_result(tick, row):
             start_task(tick, waiter)
@@ -433,6 +439,9 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
             row, TaskTransition.DEFER, wait_type=DeferredWaitType.DRIVER, started_at=tick.now, due_at=due_at
         )
         return
+    if row.kind == TaskKind.WAIT:
+        finish_wait(tick, row)
+        return
     if row.kind != TaskKind.WORKFLOW:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
         return
@@ -456,12 +465,12 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
     if policy.delay_s and not _check_delay(tick, row, policy.delay_s):
         return False
     if policy.approve is not None and TaskFlag.APPROVED not in row.flags and not row.tries:
-        timeout = policy.approve.timeout
+        timeout, spec = policy.approve.timeout, row.parse_spec() if row.kind == TaskKind.WAIT else {}
         tick.transition(
             row,
             TaskTransition.DEFER,
             wait_type=DeferredWaitType.APPROVAL,
-            message="it is waiting for approval: warrener tasks approve",
+            message=spec.get("template", spec).get("question") or "it is waiting for approval: warrener tasks approve",
             due_at=None if timeout is None else tick.now + timeout,
         )
         return False

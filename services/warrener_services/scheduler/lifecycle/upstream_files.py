@@ -52,12 +52,15 @@ def reads_upstream_files(row: TaskRow) -> bool:
 
 def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerge]]:
     """Return the layers of a task, and the merges that are missing for them. Each of those is an unknown manifest."""
-    if not reads_upstream_files(row) or not tick.runs.read_many({row.run})[row.run].has_files:
+    if not reads_upstream_files(row):
         return [], []
     task = (load_task(tick, row.run, row.parent) if is_helper(row) else None) or row
-    if task.parent is None and _is_known_root(tick, task):
-        ancestors, index = _Ancestors([], []), -1
-    elif task.parent is None:
+    if task.policy.is_call or task.policy.is_driver:  # A driver selects the files of its calls itself.
+        call = task.wait_state.call
+        return [Layer(NO_TASK, call.manifest, is_direct=True)] if call and call.manifest else [], []
+    if not tick.runs.read_many({row.run})[row.run].has_files:
+        return [], []
+    if task.parent is None:
         ancestors, index = _list_ancestors(tick, task.ref), -1
     else:
         if (parent := TaskRef(row.run, task.parent)) not in tick.tasks.ancestors:
@@ -82,14 +85,6 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
     if row.policy.repeats and (previous := parse_task_files(row.files).outputs):
         layers.append(Layer(row.n, previous, is_direct=True))
     return layers, merges
-
-
-def _is_known_root(tick: Tick, task: TaskRow) -> bool:
-    """Return whether a task has no upstream tasks, if that saves loading the graph. Drivers add many such tasks."""
-    if task.run in tick.state.runs.dependency_graphs or task.policy.is_finally:
-        return False
-    has_new_edges = any(edge[0] == task.run for edge in tick.changes.tasks.new_needs)
-    return not has_new_edges and not tick.tx.tasks.list_needs(task.ref)
 
 
 def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:

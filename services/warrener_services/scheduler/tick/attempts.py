@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from warrener.core.ids import AttemptRef, RunId, TaskRef
+from warrener.core.json_utils import Json
 from warrener.db.changes import AttemptChanges
 from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, ResourceSuggestionRow
@@ -17,6 +18,8 @@ class TickAttempts:
 
     retried: dict[TaskRef, EndedAttemptRow] = field(default_factory=dict)
     """The attempts that failed in this tick and will be retried."""
+    exceptions: dict[TaskRef, Json] = field(default_factory=dict)
+    """The exceptions with which the calls of workflow functions have failed in this tick."""
     usage: dict[AttemptRef, AttemptUsageRow] = field(default_factory=dict)
     """The new resource usage and progress of attempts. Few attempts report any."""
     suggestions: set[ResourceSuggestionRow] = field(default_factory=set)

@@ -252,7 +252,7 @@ class TickRuns:
             run.failed += row.has_failed and not row.excused
             if row.policy.sets_result and row.state is not TaskState.SKIPPED:
                 run.outcome = RunState.SUCCEEDED if row.state is TaskState.SUCCEEDED else RunState.FAILED
-            run.cancelled += row.state in COUNTS_AS_CANCELLED
+            run.cancelled += row.state in COUNTS_AS_CANCELLED and row.wait_state.call is None  # Its driver decides.
         for run in [*counted.values()]:
             if run.rerun_pending:
                 self._state.schedule_poll(self._now)  # The last task that the rerun is waiting for may have stopped.

@@ -223,6 +223,8 @@ class Tick:
             self.state.schedule_poll(row.due_at)
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
+        if row.policy.is_driver and row.queued_at is not None:  # A turn must not wait behind the driver's own calls.
+            return row.queued_at
         arrivals = self.state.attempts.queue_loads[get_pool_queue(DEFAULT_POOL, row.task_queue)].arrivals
         if row.policy.queue_order == "lifo":
             return arrivals.assign_lifo(self.now, self.state.scheduling.policy.starvation_timeout)

@@ -1,7 +1,7 @@
 """Derives the parameters of a workflow from the signature of its function.
 
-Values always pass through JSON and are then converted to the annotated type, whether they come from Python, from the
-command line or from a schedule. The workflow function and the tasks therefore see the same value in every case.
+A parameter is stored as JSON and converted to the annotated type, whether it comes from Python, from the command line
+or from a schedule. A value that would not survive that, such as a data frame, becomes a constant of the code instead.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from types import NoneType
+from types import NoneType, UnionType
 from typing import Any
 from uuid import UUID
 
-from warrener.client.tracing.errors import locate_function
-from warrener.client.tracing.pending import get_main_type, is_record_type, list_alternatives
+from warrener.client.user_code import locate_function
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.sdk.conversion import convert, describe_type, get_field_types
-from warrener.sdk.values import SerializationError, to_parameter
+from warrener.sdk.encoding import SerializationError
+from warrener.sdk.serialization import to_plain_json
 from warrener.workflows.spec.params import ParamType
 
 _PARAM_TYPES: tuple[tuple[tuple[type, ...], ParamType], ...] = (
@@ -62,7 +62,7 @@ class WorkflowParameter:
 
     def to_json(self, value: Any) -> Json:
         """Return a Python value as JSON. Raise `ValueError` if converting that back would not give the same value."""
-        found = to_parameter(value)
+        found = to_plain_json(value)
         # Text and other JSON are accepted as they would be on the command line.
         if found != value and not _is_equivalent(self.from_json(found), value):
             name = type(value).__name__
@@ -101,22 +101,40 @@ def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter
     return found
 
 
+def list_alternatives(hint: Any) -> list[Any]:
+    """Return the members of a union, or else the type itself, without `Annotated`, `NewType` and aliases."""
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if origin is typing.Annotated:
+        return list_alternatives(arguments[0])
+    if origin in (typing.Union, UnionType):
+        return [option for argument in arguments for option in list_alternatives(argument)]
+    if origin is typing.Literal and None in arguments:
+        return [hint, NoneType]
+    inner = getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None)
+    return [hint] if inner is None else list_alternatives(inner)
+
+
+def get_main_type(hint: Any) -> Any:
+    """Return `X` for `X` and for `X | None`, and `Any` for other unions."""
+    options = [option for option in list_alternatives(hint) if option is not NoneType]
+    return options[0] if len(options) == 1 else Any
+
+
 def _declare_type(hint: Any) -> dict[str, Json]:
     cls = typing.get_origin(hint) or hint
     if cls is typing.Literal or (isinstance(cls, type) and issubclass(cls, Enum)):
-        choices = [to_parameter(choice) for choice in typing.get_args(hint) or hint if choice is not None]
+        choices = [to_plain_json(choice) for choice in typing.get_args(hint) or hint if choice is not None]
         types = {type(choice) for choice in choices}
         return {**(_declare_type(types.pop()) if len(types) == 1 else {}), "choices": choices}
     if cls is date:
         return {"type": "date"}
     if cls in (Any, object) or not isinstance(cls, type):
         return {}
-    if is_record_type(cls):
+    if any(hasattr(cls, name) for name in ("__dataclass_fields__", "_fields", "model_fields")):
         return {} if issubclass(cls, tuple) else {"type": "object"}
     for classes, name in _PARAM_TYPES:
         if issubclass(cls, classes) or (name == "list" and issubclass(list, cls)):
             return {"type": name}
     raise SerializationError(
-        f"a {cls.__name__} cannot be a parameter, because it has no form as JSON; "
-        "take a path or a name instead, and load the value in a task"
+        f"a {cls.__name__} has no form as JSON, so it can be passed only from Python; take a path or a name instead"
     )

@@ -15,12 +15,8 @@ from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
 
-_INTERNAL_PREFIXES = (f"{Path(__file__).parents[2]}{os.sep}", "<frozen ", "<string>")
+_INTERNAL_PREFIXES = (f"{Path(__file__).parents[1]}{os.sep}", "<frozen ", "<string>")
 _LIBRARY_PREFIXES = tuple(f"{sysconfig.get_path(name)}{os.sep}" for name in ("stdlib", "purelib", "platlib"))
-
-
-class ParameterValueNeededError(InvalidWorkflowError):
-    """A workflow function needs the real value of a parameter, so it can be run but not deployed."""
 
 
 @cache
@@ -56,7 +52,7 @@ def locate_caller(workflow_file: str = "") -> str:
 
 
 def convert_user_error(error: BaseException, filename: str) -> InvalidWorkflowError:
-    """Describe an exception from importing or tracing `filename`, with only the user's part of the traceback."""
+    """Describe an exception from importing `filename`, with only the user's part of the traceback."""
     frames = traceback.extract_tb(error.__traceback__)
     frames[:] = [frame for frame in frames if frame.filename == filename or is_user_file(frame.filename)]
     lines = traceback.format_exception_only(error)

@@ -1,0 +1,31 @@
+"""SQL queries for the histories and the state of Python workflows."""
+
+from __future__ import annotations
+
+from sqlalchemy import bindparam, select
+
+from warrener.core.ids import RunId
+from warrener.db.queries.base import BaseQueries
+from warrener.db.rows.drivers import WorkflowStateRow
+from warrener.db.tables import history, workflow_states
+
+_SELECT_ENTRIES = (
+    select(history.c.entry)
+    .where(history.c.run == bindparam("run"), history.c.position >= bindparam("start"))
+    .order_by(history.c.position)
+    .limit(bindparam("limit"))
+)
+
+
+class DriverQueries(BaseQueries):
+    """Reads the histories of Python runs, and the states of their workflows."""
+
+    def list_entries(self, run: RunId, start: int, limit: int) -> list[str]:
+        """Return some entries of a run's history, from the position `start`."""
+        return [*self._connection.scalars(_SELECT_ENTRIES, {"run": run, "start": start, "limit": limit})]
+
+    def get_state(self, project: str, workflow: str) -> WorkflowStateRow | None:
+        """Return the state of a workflow, if a run has ever used it."""
+        columns = workflow_states.c
+        query = select(workflow_states).where(columns.project == project, columns.workflow == workflow)
+        return self._fetch_first(WorkflowStateRow, query)

@@ -1,0 +1,104 @@
+"""What the scheduler and the driver of a Python workflow tell each other. `warrener.sdk.driver` explains the design.
+
+Each turn of a driver is an attempt of its task. The dispatch has a `HistoryPage`, and the output of the attempt is a
+`TurnReport`. An entry of the history is one of these:
+
+    {"calls": [[name, signature, summary, n], …]}   the calls of a turn; `n` is null if a call has got no task
+    a `CallEnd`
+    {"cancelled_at": position}                      the run was cancelled while the function was at that position
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field, StringConstraints
+
+from warrener.core.field_types import Count, SanitizeForStorage
+from warrener.core.json_utils import Json
+from warrener.messages.base import MessageModel
+
+MAX_TURN_BYTES = 700 * 1024
+"""The maximum size of a `TurnReport` as JSON."""
+_CallName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9._\[\]-]{0,200}$")]
+_Text = Annotated[str, Field(max_length=8_000), SanitizeForStorage]
+
+
+class HistoryPage(MessageModel):
+    """The entries of a run's history from the position `start`."""
+
+    start: Count
+    entries: list[dict[str, Json]]
+    is_last: bool
+    replayed: int
+    """The number of entries that the latest accepted turn had, or -1 if there is none."""
+
+
+class CallEnd(MessageModel):
+    """How a call has ended. `state` is that of its task, or `invalid` if the scheduler has rejected the call."""
+
+    name: str
+    state: str
+    output: Json = None
+    manifest: str = ""
+    """The digest of the manifest of its outputs."""
+    is_reused: bool = False
+    """Whether its result comes from the cache or from an earlier run."""
+    is_cached: bool = False
+    cause: str | None = None
+    message: str | None = None
+    exit_code: int | None = None
+    exception: Json = None
+    """See `warrener.sdk.exceptions`."""
+
+
+class NewCall(MessageModel):
+    """A call that can start. It has neither `task` nor `problem` if the function has already cancelled it."""
+
+    name: _CallName = Field(min_length=1)
+    signature: str = Field(pattern=r"^[0-9a-f-]{1,64}$")
+    """Identifies the call by its function and its arguments, in a replay and in a linked run."""
+    summary: _Text
+    task: dict[str, Json] | None = None
+    """Its fields, as in a workflow file."""
+    problem: _Text = ""
+    group: _CallName = ""
+    """The name of its map."""
+    needs: list[Count] = Field(default=[], max_length=1_000)
+    """The tasks that it follows. They have ended, so the edges only serve to draw the graph."""
+    after: list[_CallName] = Field(default=[], max_length=1_000)
+    """Those on whose side effects it depends; see `default_cache.py`."""
+    may_reuse: bool = False
+    """Whether it may take its result from the run that this one continues."""
+    manifest: str = Field(default="", pattern=r"^([0-9a-f]{64})?$")
+    """The manifest of the upstream files and the stored values that it gets."""
+
+
+class FunctionEnd(MessageModel):
+    """How a workflow function has ended."""
+
+    result: Json = None
+    state: Json = None
+    """The workflow's new state, if the function has used it."""
+    error: _Text = ""
+    failed_calls: list[Count] = Field(default=[], max_length=1_000)
+    """The tasks from which the error comes."""
+    cleanup: _CallName = ""
+    """The first call that the function has made while the error was propagating."""
+
+
+class TurnReport(MessageModel):
+    """The result of a turn."""
+
+    position: Count
+    """How many entries of the history the turn had."""
+    has_run: bool = True
+    """False if the worker needs the entries from `position` first."""
+    is_kept: bool = True
+    """Whether the worker keeps the process, so that the next turn needs only the later entries."""
+    calls: list[NewCall] = Field(default=[], max_length=1_000)
+    cancels: list[Count] = Field(default=[], max_length=1_000)
+    """The tasks to cancel."""
+    wake_at: Count = 0
+    """How many calls must have ended in all before the function can go on."""
+    end: FunctionEnd | None = None

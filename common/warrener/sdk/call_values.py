@@ -1,0 +1,336 @@
+"""The values and the files that pass through a workflow function.
+
+A call's arguments are encoded when the call is made, so that later changes to them have no effect. A future among them
+is a placeholder until the call is sent, and its value then goes to the task without being decoded here.
+
+Files stay where their tasks have left them. The outputs of a command are copied to the function's directory only when
+the function uses one of their paths, or when an older file is there that could be mistaken for them.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Any, Generic, Protocol, TypeVar
+
+from warrener.sdk.encoding import TAG, VALUE, SerializationError, get_digest, get_tag, iter_references, to_readable
+from warrener.sdk.futures import Future
+from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, Placeholder
+from warrener.sdk.storage import ConstantStore, ValueStore, hash_tree, list_tree
+from warrener.sdk.task_fields import escape, iter_leaves
+
+T = TypeVar("T")
+Source = tuple[int, str]
+"""The number of a task, and the digest of the manifest of its outputs."""
+
+MAX_STATE_BYTES = 48 * 1024
+_MAX_WORD_LENGTH = 1_000
+_UNSTABLE_FORMATS = ("pickle", "pandas", "polars", "pyarrow")
+"""The formats in which equal values can have different bytes."""
+
+
+class ValueHost(Protocol):
+    """Gives a workflow function the files of its run."""
+
+    def fetch(self, node: Any, source: Source) -> None:
+        """Put the stored values to which an encoded value refers into the directory of the fetched values."""
+
+    def deliver(self, sources: Sequence[Source]) -> None:
+        """Copy the outputs of some tasks into the current directory."""
+
+
+class OutputIndex(Generic[T]):
+    """Finds the calls that write a path. An output with a `*` counts as the directory in which its pattern starts."""
+
+    def __init__(self) -> None:
+        self._writers, self._below = dict[str, list[T]](), dict[str, list[T]]()
+
+    def add(self, call: T, paths: Iterable[str]) -> None:
+        for path in {os.path.dirname(path.partition("*")[0]) if "*" in path else _normalize(path) for path in paths}:
+            self._writers.setdefault(path, []).append(call)
+            for parent in _iter_parents(path):
+                self._below.setdefault(parent, []).append(call)
+
+    def find(self, paths: Iterable[str], patterns: Iterable[str], *, with_undeclared: bool = False) -> list[T]:
+        """Return the writers of `paths`, of their directories, and of what matches `patterns` or is below them."""
+        found = [*self._writers.get("", ())] if with_undeclared else []
+        for path in map(_normalize, paths if self._writers else ()):
+            for name in (path, *_iter_parents(path)):
+                found += self._writers.get(name, ()) if name else ()
+        for pattern in map(_normalize, patterns if self._writers else ()):
+            found += self._below.get(pattern, ())
+            for names in (self._writers, self._below) if "*" in pattern else ():
+                found += (
+                    call for name, calls in names.items() if name and fnmatchcase(name, pattern) for call in calls
+                )
+        return [*dict.fromkeys(found)]
+
+
+def _normalize(path: str) -> str:
+    return os.path.normpath(path).removeprefix(f"{os.getcwd()}/") if path else ""
+
+
+def _iter_parents(path: str) -> Iterator[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
+
+
+class _RecordingStore(ValueStore):
+    """Lists the digests of what it has stored."""
+
+    def __init__(self, directory: str, fetched: str) -> None:
+        super().__init__(directory, [fetched])
+        self.written: list[str] = []
+
+    def commit(self, staging: str, digest: str) -> str:
+        self.written.append(digest)
+        return super().commit(staging, digest)
+
+
+class _ResultDecoder(Decoder):
+    """Gives the function the path at which a task has written a file in the project, or else the stored copy."""
+
+    def __init__(self, store: ValueStore, pickle_key: str, adopt: Callable[[dict[str, Any]], object]) -> None:
+        super().__init__(store, pickle_key=pickle_key)
+        self._adopt = adopt
+
+    def _get_file(self, node: dict[str, Any]) -> Any:
+        if node.get("is_shared"):
+            self._adopt(node)
+            return Path(node["path"])
+        return Path(self._store.locate(node[VALUE]))
+
+
+class CallValues:
+    """Encodes the arguments of a workflow function's calls, and decodes their results.
+
+    Args:
+        host: Fetches the results.
+        directory: Where the large arguments are stored. The worker takes them from there after each turn.
+        fetched_dir: Where the host puts the stored values of results.
+        pickle_key: See `warrener.sdk.pickling`.
+
+    Attributes:
+        provide_path: Is called when the function uses the path of a command's output.
+    """
+
+    def __init__(self, host: ValueHost, directory: str, fetched_dir: str, pickle_key: str) -> None:
+        self._host, self._fetched_dir, self.pickle_key = host, os.path.realpath(fetched_dir), pickle_key
+        self._store = _RecordingStore(directory, fetched_dir)
+        self._fetched = ValueStore(fetched_dir)
+        self._shared: dict[str, tuple[object, dict[str, Any]] | None] = {}
+        """The paths in the project that tasks have returned, each with its version and its form as an argument."""
+        self._delivered, self._lock = set[Source](), threading.RLock()
+        self.provide_path: Callable[[str], None] = lambda _: None
+        owner = self
+
+        class OutputPath(type(Path())):  # type: ignore[misc]
+            def __fspath__(self) -> str:
+                owner.provide_path(str(self))
+                return str(self)
+
+            def __reduce__(self) -> Any:
+                return Path, (str(self),)
+
+        OutputPath.__module__, OutputPath.__name__ = "pathlib", type(Path()).__name__
+        self.create_path: Callable[[str], Path] = OutputPath
+
+    # ── Arguments ──
+
+    def encode_arguments(
+        self, arguments: Mapping[str, Any], on_future: Callable[[Future[Any]], object], *, is_stored: bool
+    ) -> dict[str, Any]:
+        """Return the `nodes` of some arguments, their `paths` and their stored `values`, and report their futures.
+
+        Unless `is_stored`, the result only serves to identify the call.
+
+        Raises:
+            SerializationError: If an argument cannot be passed on.
+        """
+        paths = list[str]()
+
+        def get_placeholder(item: Any) -> Placeholder | None:
+            if not isinstance(item, Future):
+                return None
+            on_future(item)
+            return Placeholder({TAG: "future", VALUE: item.call.name, "signature": item.call.signature})
+
+        def capture_path(path: Any) -> dict[str, Any] | None:
+            paths.append(str(path))
+            is_copy = str(path).startswith(f"{self._fetched_dir}/") and os.path.exists(str(path))
+            return {TAG: "file", VALUE: self._store.add_path(str(path), link=False)} if is_copy else None
+
+        self._store.written = values = list[str]()
+        encoder = Encoder(
+            self._store if is_stored else ConstantStore(),
+            get_placeholder=get_placeholder,
+            capture_path=capture_path,
+            for_definition=True,
+            pickle_key=self.pickle_key,
+        )
+        nodes = {}
+        for name, value in arguments.items():
+            nodes[name] = encoder.encode(value, INLINE_ITEM_BYTES, name=f"the argument {name}")
+        self._store.written = []
+        return {"nodes": nodes, "paths": paths, "values": values}
+
+    def identify(self, arguments: Mapping[str, Any]) -> Any:
+        """Return the part of some encoded arguments that is the same whenever the arguments are equal."""
+
+        def simplify(node: dict[str, Any]) -> Any:
+            if node[TAG] == "future":
+                return node["signature"]
+            is_unstable = node.get("nested") or node.get("format", node[TAG]) in _UNSTABLE_FORMATS
+            return node.get("class", "") if is_unstable else None
+
+        return _replace_tags(arguments["nodes"], simplify)
+
+    def describe(self, arguments: Mapping[str, Any]) -> str:
+        """Return some encoded arguments as a short text."""
+        nodes = _replace_tags(arguments["nodes"], lambda node: f"<{node[VALUE]}>" if node[TAG] == "future" else None)
+        return ", ".join(f"{name}={to_readable(node)!r:.80}" for name, node in nodes.items() if name[:2] != "__")
+
+    def list_words(self, arguments: Mapping[str, Any]) -> list[str]:
+        """Return the possible paths in some encoded arguments."""
+        nodes = _replace_tags(arguments["nodes"], lambda node: [] if node[TAG] == "future" else None)
+        texts = (leaf for leaf in iter_leaves(nodes) if isinstance(leaf, str) and len(leaf) <= _MAX_WORD_LENGTH)
+        return [*arguments["paths"], *(text for text in texts if "*" not in text and "\0" not in text)]
+
+    def complete_arguments(
+        self, arguments: Mapping[str, Any], get_result: Callable[[str], tuple[bool, Any]]
+    ) -> tuple[dict[str, Any], list[str]]:
+        """Return the `kwargs` of a job, and the digests of the values that are stored here for them.
+
+        `get_result` takes the name of a future's call, and returns whether its result is encoded, and that result.
+        """
+        values = [*arguments["values"]]
+
+        def fill(node: dict[str, Any]) -> Any:
+            if node[TAG] != "future":
+                return None
+            is_encoded, result = get_result(node[VALUE])
+            if not is_encoded:
+                encoded = self.encode_arguments({"result": result}, id, is_stored=True)
+                result = encoded["nodes"]["result"]
+                values.extend(encoded["values"])
+            return {TAG: "result", VALUE: result}
+
+        nodes = _replace_tags(arguments["nodes"], fill)
+        self._store.written, encoder = values, Encoder(self._store)
+        nodes = {name: encoder.shrink(self._attach_files(node), INLINE_BYTES) for name, node in nodes.items()}
+        self._store.written = []
+        return {name: {TAG: "result", VALUE: _escape_templates(node)} for name, node in nodes.items()}, values
+
+    def _attach_files(self, node: Any) -> Any:
+        """Add their present contents to the paths that tasks have returned, for a job that cannot see the project."""
+
+        def attach(tag: dict[str, Any]) -> Any:
+            path = tag[VALUE]
+            if tag[TAG] != "Path" or not isinstance(path, str) or path not in self._shared or not os.path.exists(path):
+                return None
+            full = os.path.abspath(path)
+            stats = (os.stat(os.path.join(os.path.dirname(full), name)) for name in list_tree(full))
+            version, known = [(one.st_ino, one.st_size, one.st_ctime_ns) for one in stats], self._shared[path]
+            if known is None or known[0] != version:
+                known = self._shared[path] = version, self._store.add_path(full, link=False)
+            self._store.written.append(get_digest(known[1]))
+            return {TAG: "file", VALUE: known[1], "path": path}
+
+        return _replace_tags(node, attach) if self._shared else node
+
+    # ── Results ──
+
+    def adopt(self, node: Any, source: Source | None, *, restore: bool) -> Any:
+        """Return an encoded result in which the files that its task has written in the project are plain paths.
+
+        With `restore`, these files are first given the task's contents, as the task would have done if it had run.
+        """
+
+        def convert(tag: dict[str, Any]) -> Any:
+            if tag[TAG] != "file" or not tag.get("is_shared"):
+                return None
+            path = tag["path"]
+            if restore and source is not None and path not in self._shared:
+                self._restore(tag, source)
+            self._shared.setdefault(path, None)
+            return {TAG: "Path", VALUE: path}
+
+        return _replace_tags(node, convert)
+
+    def _restore(self, node: dict[str, Any], source: Source) -> None:
+        path = os.path.abspath(node["path"])
+        if not os.path.exists(path) or hash_tree(path) != get_digest(node[VALUE]):
+            self._host.fetch(node, source)
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            if os.path.isdir(stored := self._fetched.locate(node[VALUE])):
+                shutil.copytree(stored, path, copy_function=shutil.copyfile, dirs_exist_ok=True)
+            else:
+                shutil.copyfile(stored, path)
+
+    def decode(self, node: Any, source: Source | None, *, restore: bool) -> Any:
+        """Return the Python value of a task's result. See `adopt` for `restore`."""
+        references = [*iter_references(node := self.adopt(node, source, restore=restore))]
+        if references and source is not None:
+            self._host.fetch(node, source)
+        try:
+            adopt = lambda tag: self.adopt(tag, source, restore=restore)  # noqa: E731
+            return _ResultDecoder(self._fetched, self.pickle_key, adopt).decode(node)
+        finally:
+            for reference in (one for one in references if one.get("format") != "file"):
+                shutil.rmtree(os.path.join(self._fetched_dir, get_digest(reference)), ignore_errors=True)
+
+    def encode_result(self, value: Any) -> dict[str, Any]:
+        """Return the `result` of a workflow with its stored `values`. The outputs that it names are delivered."""
+        encoded = self.encode_arguments({"value": value}, id, is_stored=True)
+        for path in encoded["paths"]:
+            self.provide_path(path)
+        self._store.written = encoded["values"]
+        node = Encoder(self._store).shrink(self._attach_files(encoded["nodes"]["value"]), INLINE_BYTES)
+        return {"result": node, "values": encoded["values"]}
+
+    def encode_state(self, state: Mapping[str, Any]) -> Any:
+        """Return the JSON form of a workflow's state, or raise `SerializationError` if it is too large."""
+        node = Encoder(ConstantStore(), pickle_key=self.pickle_key).encode(state, 2**62, name="the state")
+        if (size_bytes := len(json.dumps(node))) > MAX_STATE_BYTES:
+            raise SerializationError(
+                f"the state has {size_bytes:,} bytes (limit: {MAX_STATE_BYTES:,}); keep a path in it instead"
+            )
+        return node
+
+    # ── The outputs of commands ──
+
+    def deliver(self, sources: Sequence[Source], unless_present: str = "") -> None:
+        """Copy the outputs of some tasks to the current directory, once, unless that has the path `unless_present`."""
+        with self._lock:
+            new = [source for source in sources if source not in self._delivered]
+            self._delivered.update(new)
+            if new and not (unless_present and os.path.lexists(unless_present)):
+                self._host.deliver(new)
+
+    def refresh(self, calls: Iterable[tuple[Source, Any]]) -> None:
+        """Deliver those of some tasks' declared outputs that have an older version in the current directory."""
+        self.deliver([source for source, outputs in calls if any(map(os.path.lexists, iter_leaves(outputs)))])
+
+
+def _replace_tags(node: Any, replace: Callable[[dict[str, Any]], Any]) -> Any:
+    """Return an encoded value in which each tag is replaced, unless `replace` returns None for it."""
+    if isinstance(node, list):
+        return [_replace_tags(item, replace) for item in node]
+    if not isinstance(node, dict):
+        return node
+    if get_tag(node) is not None and (replaced := replace(node)) is not None:
+        return replaced
+    return {key: _replace_tags(item, replace) for key, item in node.items()}
+
+
+def _escape_templates(node: Any) -> Any:
+    if isinstance(node, dict):
+        return {key: _escape_templates(item) for key, item in node.items()}
+    if isinstance(node, list):
+        return [_escape_templates(item) for item in node]
+    return escape(node) if isinstance(node, str) and ("{{" in node or "{%" in node) else node

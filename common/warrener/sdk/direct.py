@@ -1,0 +1,82 @@
+"""Makes the calls of a workflow at once and in this process: outside a run, and with `--in-process`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator, Mapping, Sequence
+from contextvars import copy_context
+from importlib import import_module
+from typing import Any, TypeVar
+
+from warrener.sdk.futures import ACTIVE_RUNNER, CurrentRun, Future, Request, replace_futures
+
+R = TypeVar("R")
+
+
+class _FinishedFuture(Future[Any]):
+    def __init__(self, value: Any, error: Exception | None) -> None:
+        self._value, self.error, self.is_retrieved = value, error, False
+
+    def result(self) -> Any:
+        if (error := self.exception()) is not None:
+            raise error
+        return self._value
+
+    def exception(self) -> BaseException | None:
+        self.is_retrieved = True
+        return self.error
+
+    def cancel(self) -> None:
+        self.is_retrieved = True
+
+
+class DirectRunner:
+    """A `Runner` without retries, caching, environments or durability. `state` is that of the workflow."""
+
+    def __init__(self, state: Mapping[str, Any] | None = None) -> None:
+        self._state, self._futures = dict(state or {}), list[_FinishedFuture]()
+
+    def call(self, request: Request) -> Any:
+        options = replace_futures(request.options, _get_result)
+        args, kwargs = replace_futures((request.args, request.kwargs), _get_result)
+        if request.kind in ("shell", "wait"):  # These need more of Warrener than the host of a job may have.
+            return import_module("warrener.client.direct_calls").run(request._replace(options=options, kwargs=kwargs))
+        context, first = copy_context(), len(self._futures)
+        context.run(ACTIVE_RUNNER.set, self if request.kind == "workflow" else None)
+        result = context.run(request.subject.function, *args, **kwargs)
+        if inspect.isawaitable(result):
+            import asyncio
+            from concurrent.futures import ThreadPoolExecutor
+
+            with ThreadPoolExecutor(1) as pool:  # A notebook has an event loop in this thread.
+                result = pool.submit(context.run, asyncio.run, result).result()  # type: ignore[arg-type]
+        if request.kind == "workflow":
+            result = replace_futures(result, _get_result)
+            self.gather([future for future in self._futures[first:] if not future.is_retrieved])
+        return result
+
+    def submit(self, request: Request) -> Future[Any]:
+        try:
+            future = _FinishedFuture(self.call(request), None)
+        except Exception as error:  # noqa: BLE001 - the future raises it
+            future = _FinishedFuture(None, error)
+            self._futures.append(future)
+        return future
+
+    def submit_map(self, requests: Sequence[Request], items: Sequence[Any]) -> list[Future[Any]]:  # noqa: ARG002
+        return [self.submit(request) for request in requests]
+
+    def gather(self, futures: Sequence[Future[Any]]) -> list[Any]:
+        for future in futures:
+            future.exception()
+        return [future.result() for future in futures]
+
+    def as_completed(self, futures: Sequence[Future[R]]) -> Iterator[Future[R]]:
+        return iter(futures)
+
+    def get_run(self) -> CurrentRun:
+        return CurrentRun("", lambda: self._state)
+
+
+def _get_result(future: Future[Any]) -> Any:
+    return future.result()

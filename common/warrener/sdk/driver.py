@@ -1,0 +1,778 @@
+"""Executes a workflow function so that it survives the loss of its process at any line (durable replay).
+
+The function runs as the *driver* task of its run, in *turns*. A turn lasts until the function cannot go on without the
+result of a call. Its report has the new calls, which the scheduler appends to the run as ordinary tasks. The run's
+*history* lists these calls and their ends in the order in which the scheduler has accepted them.
+
+The driver applies one entry of the history at a time, and only while the function is blocked. Everything that it does
+is therefore determined by the sequence of entries, and not by the turns in which they arrive. A new process gets the
+whole history, executes the function from its start, and reaches the same state without starting any call again. If it
+makes other calls than the history has, the run fails. The clock, waits and the state between runs are calls too.
+
+The scheduler gets only calls that can start. One with a future among its arguments is held here until that has a value.
+A workflow that is submitted or mapped is a *coroutine*: a thread that runs only while all others are blocked, in an
+order that also follows from the history.
+
+`warrener.messages.turns` describes the entries and the reports. This module does no I/O, which it leaves to a `Host`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+import re
+import sys
+import threading
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from datetime import datetime, timezone
+from functools import partial
+from typing import Any, NoReturn, Protocol, TypeVar
+
+from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost
+from warrener.sdk.encoding import SerializationError
+from warrener.sdk.exceptions import build_exception
+from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
+from warrener.sdk.task_fields import (
+    FieldBuilder,
+    apply_defaults,
+    describe,
+    drop_empty,
+    get_program_name,
+    iter_leaves,
+    map_leaves,
+    to_json,
+)
+
+R = TypeVar("R")
+
+DRIVER_TASK = "workflow"
+"""The name of the task that executes the function of a Python workflow."""
+MAX_TURN_CALLS = 200
+MAX_CALL_BYTES = 400 * 1024
+_MAX_TURN_BYTES = 100 * 1024
+_MAX_EDGES = 1_000
+_MAX_COROUTINES = 500
+"""How many items of a map over a workflow are active at once. Each has a thread."""
+_MAX_NAME_LENGTH = 120
+_INVALID_NAME_PATTERN = re.compile(r"[^A-Za-z0-9._-]+")
+_ITEM_KEY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}")
+
+
+class Host(ValueHost, Protocol):
+    """Connects a driver to its run."""
+
+    def end_turn(self, turn: dict[str, Any]) -> None:
+        """Report a turn. Return after passing the next entries of the history to `Driver.receive`."""
+
+    def abort(self, message: str) -> NoReturn:
+        """Fail the run, without executing any more of the workflow function."""
+
+    def set_replaying(self, *, is_replaying: bool) -> None:
+        """Note whether the function is repeating what an earlier process has done."""
+
+    def locate_caller(self) -> str:
+        """Return the line of the user's code that is executing."""
+
+    def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return the fields that name a task's function, and any further arguments that its job needs for that."""
+
+
+class _NotReadyError(Exception):
+    """A future has no value yet."""
+
+
+class _Window:
+    """Limits how many calls of a map are active."""
+
+    def __init__(self, size: int) -> None:
+        self.free, self.waiting = size, deque[Call]()
+
+
+class _Coroutine:
+    """One execution of a workflow function, with the workflows that it calls directly."""
+
+    def __init__(self, parent: _Coroutine | None) -> None:
+        self.lineage: tuple[_Coroutine, ...] = (self, *(parent.lineage if parent else ()))
+        self.prefix: str = parent.prefix if parent else ""
+        self.defaults: dict[str, Any] = parent.defaults if parent else {}
+        self.follows_new_work: bool = parent is not None and parent.follows_new_work
+        """Whether it has waited for a call that has really run. No later call can then take an earlier run's result."""
+        self.last: Call | None = parent.last if parent else None
+        """The task for which it has waited last."""
+        self.outstanding: dict[Call, None] = {}
+        self.failures, self.awaited_files = list[Call](), list[Call]()
+        self.thread: threading.Thread | None = None
+        self.baton = threading.Semaphore(0)
+        self.is_queued = self.is_interrupted = self.has_returned = False
+        self.missing_ends, self.location = 0, ""
+
+
+class Call:
+    """A call that a workflow function has made.
+
+    Attributes:
+        end: Its `CallEnd`, or one that the driver has made up because the call needed no task.
+        needs: The calls that must succeed before it starts.
+        sources: Those whose files it gets.
+        outputs: The paths of its declared outputs, in their shape.
+    """
+
+    def __init__(self, request: Request, name: str, number: int, owner: _Coroutine) -> None:
+        self.request, self.name, self.number, self.owner = request, name, number, owner
+        self.kind, self.group, self.signature, self.summary, self.location = request.kind, "", "", "", ""
+        self.fields: dict[str, Any] = {}
+        self.arguments: dict[str, Any] = {}
+        self.needs, self.sources, self.after = list[Call](), list[Call](), list[Call]()
+        self.previous, self.follows_new_work = owner.last, owner.follows_new_work
+        self.builder: FieldBuilder | None = None
+        self.window: _Window | None = None
+        self.coroutine: _Coroutine | None = None
+        self.outputs: Any = None
+        self.end: Mapping[str, Any] | None = None
+        self.value: Any = None
+        self.error: BaseException | None = None
+        self.failed_with: Sequence[Call] = ()
+        self.on_end: list[Callable[[], None]] = []
+        self.seen_by: set[_Coroutine] = set()
+        self.n: int | None = None
+        self.is_started = self.is_cancelled = self.is_retrieved = False
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.end is not None and self.end["state"] == "succeeded"
+
+    @property
+    def source(self) -> Source | None:
+        """Where the files and the stored values of a call that has ended are."""
+        return (self.n, self.end["manifest"]) if self.n is not None and self.end and self.end.get("manifest") else None
+
+
+class _CallFuture(Future[Any]):
+    def __init__(self, driver: Driver, call: Call) -> None:
+        self._driver, self.call = driver, call
+        self._values: list[Any] = []
+
+    def __repr__(self) -> str:
+        return f"<future of {self.call.name}>"
+
+    def result(self) -> Any:
+        if (error := self.exception()) is not None:
+            raise error
+        self._values = self._values or [self._driver.get_value(self.call)]
+        return self._values[0]
+
+    def exception(self) -> BaseException | None:
+        self._driver.wait([self.call])
+        self.call.is_retrieved = True
+        return self._driver.get_error(self.call)
+
+    def cancel(self) -> None:
+        self._driver.cancel(self.call)
+
+
+class Driver:
+    """The `Runner` of a workflow function that is a task of a run.
+
+    Args:
+        host: Its connection to the run.
+        values: Encodes arguments, and decodes results.
+        run_id: The ID of the run.
+        software: The contents of the requirements files that software options name; see `get_software_key`.
+    """
+
+    def __init__(self, host: Host, values: CallValues, run_id: str, software: Mapping[str, Any]) -> None:
+        self._host, self._values, self._run_id, self._software = host, values, run_id, software
+        self._entries = deque[Mapping[str, Any]]()
+        self._position = self._ends = 0
+        """How many entries have been applied, and how many of them were ends."""
+        self._replayed = -1
+        """The position at which the latest accepted turn has ended."""
+        self._cancelled_at: int | None = None
+        self._is_frozen = False
+        self._calls: dict[str, Call] = {}
+        self._unrecorded, self._to_cancel = dict[Call, None](), dict[Call, None]()
+        self._ended, self._held = deque[Call](), 0
+        self._name_counts, self._signature_counts = {DRIVER_TASK: 1}, Counter[str]()
+        self._outputs = OutputIndex[Call]()
+        self._main = self._current = _Coroutine(None)
+        self._main.thread = threading.current_thread()
+        self._runnable, self._coroutine_count = deque[_Coroutine](), 1
+        self._state: Future[Any] | None = None
+        self._cleanups: list[tuple[BaseException, str]] = []
+        values.provide_path = self._provide_path
+
+    # ── The host's side ─────────────────────────────────────────────────────────────────────────────────────
+
+    def receive(self, entries: Iterable[Mapping[str, Any]], replayed: int) -> bool:
+        """Take the next entries of the history. Return False if only a new process can continue from them.
+
+        `replayed` is the number of entries that the latest accepted turn had, or -1 if there is none.
+        """
+        self._replayed = replayed
+        for entry in entries:
+            self._entries.append(entry)
+            if "cancelled_at" in entry:
+                self._cancelled_at = entry["cancelled_at"]
+                if entry["cancelled_at"] < self._position:  # It has gone on in a turn that was not accepted.
+                    return False
+        self._host.set_replaying(is_replaying=self.is_replaying)
+        return True
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether an accepted turn has already executed what the function is doing now."""
+        return self._position <= self._replayed
+
+    def run(self, workflow: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], Any]:
+        """Execute a workflow function. Return the `FunctionEnd`, and the exception if there is one."""
+        self._main.defaults = dict(workflow.settings.get("defaults") or {})
+        end: dict[str, Any] = {}
+        error: BaseException | None = None
+        try:
+            result = self._execute(workflow, args, kwargs)
+            end = self._values.encode_result(result)
+            if self._state is not None and self._state.call.has_succeeded:
+                end["state"] = self._values.encode_state(self._state.result())
+        except BaseException as raised:  # noqa: BLE001 - the run fails with it
+            error = raised
+        self._main.location = f"{workflow.__name__} has ended"
+        while self._entries:
+            self._step()
+        self._host.set_replaying(is_replaying=False)
+        if self._cancelled_at is not None or error is not None:
+            origins = (call for call in self._calls.values() if error is not None and call.error is error)
+            failed = [one.n for call in origins for one in call.failed_with or [call] if one.n is not None]
+            chain = [*_iter_chain(error)]
+            cleanup = next((name for handled, name in self._cleanups if any(handled is one for one in chain)), "")
+            end = {"failed_calls": failed[:_MAX_EDGES], "cleanup": cleanup}
+        return end, error
+
+    def find_outputs(self, pattern: str) -> list[Call]:
+        """Return the calls that declare an output at or below a path."""
+        return self._outputs.find([pattern], [pattern])
+
+    # ── The workflow function's side ────────────────────────────────────────────────────────────────────────
+
+    def call(self, request: Request) -> Any:
+        me = self._get_coroutine()
+        if request.kind != "workflow":
+            return self.submit(request).result()
+        outer = me.prefix, me.defaults
+        me.prefix = f"{self._make_name(request.subject.name)}."
+        me.defaults = apply_defaults(me.defaults, request.subject.settings.get("defaults") or {})
+        try:
+            args, kwargs = replace_futures((request.args, request.kwargs), lambda future: future.result())
+            return request.subject.function(*args, **kwargs)
+        finally:
+            me.prefix, me.defaults = outer
+
+    def submit(self, request: Request) -> Future[Any]:
+        return _CallFuture(self, self._add(request, self._make_name(self._get_base_name(request))))
+
+    def submit_map(self, requests: Sequence[Request], items: Sequence[Any]) -> list[Future[Any]]:
+        if not requests:
+            return []
+        first, me = requests[0], self._get_coroutine()
+        size = apply_defaults(me.defaults, first.options).get("max_parallel")
+        size = _MAX_COROUTINES if first.kind == "workflow" else size
+        if size is not None and (type(size) is not int or size < 1):
+            raise ValueError(f"max_parallel must be a positive integer, got {size!r}")
+        name, window = self._make_name(self._get_base_name(first)), _Window(size) if size else None
+        calls = (
+            self._add(request, f"{name}[{key}]", name, window)
+            for request, key in zip(requests, _list_item_keys(items))  # noqa: B905 - Python 3.9
+        )
+        return [_CallFuture(self, call) for call in calls]
+
+    def gather(self, futures: Sequence[Future[Any]]) -> list[Any]:
+        self.wait(calls := [future.call for future in futures])
+        for call in (failed := [call for call in calls if not call.has_succeeded]):
+            call.is_retrieved, call.failed_with = True, failed
+        return [future.result() for future in futures]
+
+    def as_completed(self, futures: Sequence[Future[R]]) -> Iterator[Future[R]]:
+        me = self._get_coroutine()
+        ended = deque(sorted((one for one in futures if one.call.end), key=lambda one: one.call.end["order"]))
+        for future in (one for one in futures if not one.call.end):
+            future.call.on_end += [partial(ended.append, future), partial(self._wake, me)]
+        for _ in futures:
+            self._block(me, lambda: bool(ended))
+            self.wait([ended[0].call])
+            yield ended.popleft()
+
+    def get_run(self) -> CurrentRun:
+        return CurrentRun(self._run_id, self._load_state)
+
+    def _load_state(self) -> dict[str, Any]:
+        if self._state is None:
+            self._state = self.submit(Request("wait", {"wait": {"state": True}}, {"name": "state"}, (), {}))
+        state: dict[str, Any] = self._state.result()
+        return state
+
+    def wait(self, calls: Sequence[Call]) -> None:
+        """Block until some calls have ended, and order the function's later calls after them."""
+        me = self._get_coroutine()
+        self._block_on(me, calls)
+        seen, pending = list[Call](), [*calls]
+        while pending:
+            if me not in (call := pending.pop()).seen_by:
+                call.seen_by.add(me)
+                seen.append(call)
+                me.follows_new_work |= call.follows_new_work
+                pending += call.coroutine.awaited_files if call.coroutine else filter(_has_ended, call.needs)
+        me.awaited_files += (call for call in seen if call.source)
+        for call in calls[-1:]:
+            me.last = call.coroutine.last if call.coroutine else me.last if call.n is None else call
+        if not self.is_replaying:
+            self._values.refresh([(call.source, call.outputs) for call in seen if call.source and call.outputs])
+
+    def get_value(self, call: Call) -> Any:
+        """Return the value of a call that has no exception."""
+        if call.kind == "shell" and call.outputs is not None:
+            return map_leaves(call.outputs, self._values.create_path)
+        assert call.end is not None
+        output: Any = call.end.get("output")
+        if call.kind in ("workflow", "shell"):
+            return call.value if call.kind == "workflow" else output
+        if call.kind == "task":
+            return self._values.decode(output, call.source, restore=self._must_restore(call))
+        if not call.has_succeeded:  # It is an approval that was not given.
+            return None
+        if call.fields["wait"].get("state"):
+            return self._values.decode(output["state"], None, restore=False)
+        return {**output, "time": datetime.fromtimestamp(output["time"], timezone.utc)}  # noqa: UP017 - Python 3.9
+
+    def get_error(self, call: Call) -> BaseException | None:
+        """Return the exception of a call that has ended, if it has one."""
+        assert call.end is not None
+        if call.error is None and call.end["state"] == "cancelled":
+            call.error = CancelledError(f"{call.name} was cancelled")
+        elif call.error is None and not call.has_succeeded and not (call.n and "approve" in call.fields):
+            command = call.request.subject if call.kind == "shell" else ""
+            call.error = build_exception(call.end, command, self._values.pickle_key)
+        return call.error
+
+    def cancel(self, call: Call) -> None:
+        """Stop a call. Whether it ends as cancelled is up to the scheduler, unless it is still held."""
+        call.is_retrieved = True
+        if call.end is not None or call.is_cancelled:
+            return
+        call.is_cancelled = True
+        if not call.is_started:
+            self._finish(call, {"state": "cancelled"})
+        elif call.coroutine is not None:
+            self._interrupt(call.coroutine)
+        elif call.n is not None:
+            self._to_cancel[call] = None
+
+    def _provide_path(self, path: str) -> None:
+        """Make sure that the function can read a path that a command has written."""
+        calls = [call for call in self._outputs.find([path], [path]) if call.seen_by and call.source]
+        self._values.deliver([call.source for call in calls if call.source], path if self.is_replaying else "")
+
+    def _must_restore(self, call: Call) -> bool:
+        return call.end is not None and bool(call.end.get("is_cached")) and not self.is_replaying
+
+    # ── Making calls ────────────────────────────────────────────────────────────────────────────────────────
+
+    def _get_coroutine(self) -> _Coroutine:
+        if self._current.thread is not threading.current_thread():
+            raise RuntimeError(
+                "a workflow cannot make calls from its own threads, because their order could not be replayed; "
+                "use submit or map"
+            )
+        return self._current
+
+    def _get_base_name(self, request: Request) -> str:
+        subject = request.subject
+        if name := request.options.get("name"):
+            return str(name)
+        return str(get_program_name(subject) if request.kind == "shell" else getattr(subject, "name", subject.__name__))
+
+    def _make_name(self, preferred: str) -> str:
+        """Return `preferred` for its first use, and then add `-2`, `-3` and so on."""
+        own = _INVALID_NAME_PATTERN.sub("-", preferred).strip("._-") or "task"
+        base = name = (self._get_coroutine().prefix + own)[-_MAX_NAME_LENGTH:]
+        while name in self._name_counts:
+            self._name_counts[base] += 1
+            name = f"{base}-{self._name_counts[base]}"
+        self._name_counts[name] = 1
+        return name
+
+    def _add(self, request: Request, name: str, group: str = "", window: _Window | None = None) -> Call:
+        me = self._get_coroutine()
+        call = Call(request, name, len(self._calls), me)
+        call.group, call.window, call.location = group, window, self._host.locate_caller()
+        if call.kind == "workflow":
+            call.coroutine = _Coroutine(me)
+            call.signature, call.coroutine.prefix = name, f"{name}."
+            call.coroutine.defaults = apply_defaults(me.defaults, request.subject.settings.get("defaults") or {})
+        else:
+            self._prepare(call)
+        if (handled := sys.exc_info()[1]) is not None and call.kind != "wait":
+            self._cleanups.append((handled, name))
+        self._calls[name], me.outstanding[call] = call, None
+        self._held += 1
+        self._start_after(call, call.needs)
+        return call
+
+    def _prepare(self, call: Call) -> None:
+        """Record a call's arguments as they are now, and find the futures among them."""
+        request, defaults = call.request, call.owner.defaults
+        options = dict(request.options) if call.kind == "wait" else apply_defaults(defaults, request.options)
+        needs = [*iter_leaves(options.pop("needs", None))]
+        if not all(isinstance(need, Future) for need in needs):
+            raise TypeError("needs= takes futures, as in needs=setup.submit(); a plain call has ended when it returns")
+        values = given = request.kwargs
+        if call.kind == "task":
+            given, values = _bind(request.subject.function, request.args, request.kwargs)
+            call.fields, extra = self._host.locate_function(request.subject)
+            given = {**given, **extra}
+        futures = list[Future[Any]]()
+        call.arguments = self._values.encode_arguments(given, futures.append, is_stored=call.kind == "task")
+        replace_futures(options, futures.append)
+        call.after = [need.call for need in needs]
+        call.needs = [*dict.fromkeys([*(future.call for future in futures), *call.after])]
+        call.sources = [*call.needs]
+        subject = request.subject.__qualname__ if call.kind == "task" else request.subject
+        subject = options["name"] if call.kind == "wait" else subject
+        call.summary = f"{subject}({self._values.describe(call.arguments)})"[:200]
+        identity = [call.kind, subject, self._values.identify(call.arguments)]
+        call.builder = FieldBuilder(options, map_leaves(dict(values), lambda value: value), self._resolve)
+        call.request = request._replace(options=options, args=(), kwargs={})  # type: ignore[arg-type]
+        with suppress(_NotReadyError):
+            self._register_outputs(call)
+        if call.kind == "shell":
+            files = {name: options.get(name) for name in ("inputs", "outputs")}
+            identity.append(self._values.identify(self._values.encode_arguments(files, id, is_stored=False)))
+        digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:24]
+        self._signature_counts[digest] += 1
+        call.signature = f"{digest}-{self._signature_counts[digest]}"
+
+    def _resolve(self, future: Future[Any]) -> Any:
+        """Return the value of a future for a placeholder. The paths that a command will write are known in advance."""
+        call: Call = future.call
+        if not (call.has_succeeded or (call.kind == "shell" and call.outputs is not None)):
+            raise _NotReadyError
+        return self.get_value(call)
+
+    def _register_outputs(self, call: Call) -> None:
+        assert call.builder is not None
+        if call.outputs is None and (outputs := call.builder.get_files("outputs")):
+            call.outputs = outputs
+            self._outputs.add(call, iter_leaves(outputs))
+
+    def _start_after(self, call: Call, needs: Sequence[Call]) -> None:
+        remaining = 1
+
+        def count_down() -> None:
+            nonlocal remaining
+            remaining -= 1
+            if not remaining and call.end is None:
+                self._release(call)
+
+        for need in (need for need in needs if need.end is None):
+            remaining += 1
+            need.on_end.append(count_down)
+        count_down()
+
+    def _release(self, call: Call) -> None:
+        """Start a call whose futures have ended, unless it must also wait for files or for a place in its map."""
+        failed = [need for need in call.needs if not need.has_succeeded]
+        for need in failed:
+            need.is_retrieved = True
+        try:
+            if failed:
+                return self._finish(call, {"state": "failed"}, self.get_error(failed[0]))
+            if call.builder is not None:
+                self._build_fields(call)
+                return self._start_after(call, call.needs)
+        except (ValueError, TypeError) as error:
+            return self._finish(call, {"state": "failed"}, error)
+        if call.window is None or call.window.free:
+            return self._start(call)
+        return call.window.waiting.append(call)
+
+    def _build_fields(self, call: Call) -> None:
+        """Complete a call's fields, and add the calls that write the files which it names."""
+        assert call.builder is not None
+        self._register_outputs(call)
+        builder, request, call.builder = call.builder, call.request, None
+        if call.kind == "wait":
+            call.fields = {**to_json(request.subject), **builder.build_task_fields()}
+            return
+        if worker := request.options.get("worker"):
+            if call.kind != "task":
+                raise ValueError("only a function can have the option worker")
+            call.fields = {"call": {"function": f"{worker}.{request.subject.__name__}"}, **builder.build_task_fields()}
+            return
+        fields = builder.build_job_fields(self._software)
+        if call.kind == "shell":
+            call.fields = {**fields, "shell": builder.build_script(request.subject)}
+        else:  # A function is cached only on request.
+            fields = drop_empty({"description": describe(request.subject), "cache": False, **fields})
+            call.fields = {**fields, **call.fields, "gets_upstream": True}
+        declared = [*iter_leaves(builder.get_files("inputs"))]
+        words = [*builder.words, *self._values.list_words(call.arguments)]
+        certain = {*self._outputs.find(words, declared)}
+        for other in self._outputs.find(words, words, with_undeclared=True):
+            is_awaited = not other.seen_by.isdisjoint(call.owner.lineage)
+            if other.number < call.number and (other.has_succeeded if is_awaited else other in certain):
+                call.sources.append(other)
+                call.needs += [] if is_awaited else [other]
+
+    def _start(self, call: Call) -> None:
+        call.is_started, self._held = True, self._held - 1
+        call.follows_new_work |= any(need.follows_new_work for need in call.needs)
+        if call.window is not None:
+            call.window.free -= 1
+        if call.coroutine is None:
+            self._unrecorded[call] = None
+            return
+        call.coroutine.thread = threading.Thread(target=copy_context().run, args=(self._run_child, call), daemon=True)
+        self._coroutine_count += 1
+        self._wake(call.coroutine)
+
+    def _finish(self, call: Call, end: Mapping[str, Any], error: BaseException | None = None) -> None:
+        call.end, call.error, call.arguments = {**end, "order": self._position}, error, {}
+        self._held -= not call.is_started
+        for pending in (call.owner.outstanding, self._unrecorded, self._to_cancel):
+            pending.pop(call, None)
+        if not call.has_succeeded:
+            call.owner.failures.append(call)
+        elif call.kind in ("task", "shell"):
+            call.follows_new_work |= not end.get("is_reused")
+            if call.kind == "shell" and call.outputs is None and call.source:
+                self._outputs.add(call, ["*"])
+        self._ended.append(call)
+        if len(self._ended) > 1:  # An outer call is at work, so a long chain of failures needs no recursion.
+            return
+        while self._ended:
+            self._notify(self._ended[0])
+            self._ended.popleft()
+
+    def _notify(self, call: Call) -> None:
+        if (window := call.window) is not None and call.is_started:
+            window.free += 1
+            while window.waiting and window.free:
+                if (waiting := window.waiting.popleft()).end is None:
+                    self._start(waiting)
+        callbacks, call.on_end = call.on_end, []
+        for callback in callbacks:
+            callback()
+
+    # ── Coroutines ──────────────────────────────────────────────────────────────────────────────────────────
+
+    def _execute(self, workflow: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Call a workflow function, and wait for the calls that it has started. None of them may fail unnoticed."""
+        me = self._current
+        try:
+            self._block(me, lambda: True)
+            args, kwargs = replace_futures((args, kwargs), lambda future: future.result())
+            result = replace_futures(workflow.function(*args, **kwargs), lambda future: future.result())
+        finally:
+            self.wait([*me.outstanding])
+        for call in (failed := [call for call in me.failures if not call.is_retrieved]):
+            call.failed_with = failed
+        if failed and (error := self.get_error(failed[0])) is not None:
+            note = f"{failed[0].location}: the workflow has not asked for the result of {failed[0].name}"
+            vars(error)["__notes__"] = [*getattr(error, "__notes__", ()), note]
+            raise error
+        return result
+
+    def _run_child(self, call: Call) -> None:
+        assert call.coroutine is not None
+        error: BaseException | None = None
+        try:
+            call.value = self._execute(call.request.subject, call.request.args, call.request.kwargs)
+        except BaseException as raised:  # noqa: BLE001 - its future raises it
+            error = raised
+        call.follows_new_work, call.coroutine.has_returned = call.coroutine.follows_new_work, True
+        self._coroutine_count -= 1
+        self._finish(call, {"state": "succeeded" if error is None else "failed"}, error)
+        self._pass_baton()
+
+    def _wake(self, coroutine: _Coroutine) -> None:
+        if not coroutine.is_queued:
+            coroutine.is_queued = True
+            self._runnable.append(coroutine)
+
+    def _interrupt(self, coroutine: _Coroutine) -> None:
+        coroutine.is_interrupted = True
+        for call in reversed([*coroutine.outstanding]):
+            self.cancel(call)
+        self._wake(coroutine)
+
+    def _block_on(self, me: _Coroutine, calls: Iterable[Call]) -> None:
+        pending = {call for call in calls if call.end is None}
+
+        def count_down(call: Call) -> None:
+            pending.discard(call)
+            me.missing_ends = len(pending)
+            if not pending:
+                self._wake(me)
+
+        for call in pending:
+            call.on_end.append(partial(count_down, call))
+        me.missing_ends = len(pending)
+        self._block(me, lambda: not pending)
+
+    def _block(self, me: _Coroutine, is_done: Callable[[], bool]) -> None:
+        """Let everything else run until a condition holds. If `me` is cancelled, raise that once its calls are over."""
+        while not (me.is_interrupted or is_done()):
+            me.location = self._host.locate_caller()
+            if self._pass_baton() is not me:
+                me.baton.acquire()
+        me.missing_ends = 0
+        if me.is_interrupted:
+            me.is_interrupted = False
+            self._block_on(me, [*me.outstanding])
+            raise CancelledError("the workflow was cancelled")
+
+    def _pass_baton(self) -> _Coroutine:
+        """Apply entries until a coroutine can go on, and let it."""
+        while self._is_frozen or not self._runnable or self._runnable[0].has_returned:
+            if self._is_frozen or not self._runnable:
+                self._step()
+            else:
+                self._runnable.popleft()
+        previous, following = self._current, self._runnable.popleft()
+        self._current, following.is_queued = following, False
+        assert following.thread is not None
+        if following.thread.ident is None:
+            following.thread.start()
+        elif following is not previous:
+            following.baton.release()
+        return following
+
+    # ── The history ─────────────────────────────────────────────────────────────────────────────────────────
+
+    def _step(self) -> None:
+        """Apply the next entry of the history, or else end the turn."""
+        if not self._entries:
+            self._host.end_turn(self._build_turn())
+            return
+        self._is_frozen |= self._position == self._cancelled_at
+        entry, self._position = self._entries.popleft(), self._position + 1
+        self._host.set_replaying(is_replaying=self.is_replaying)
+        if "calls" in entry:
+            for recorded in entry["calls"]:
+                self._acknowledge(*recorded)
+        elif "cancelled_at" in entry:
+            self._is_frozen = False
+            self._interrupt(self._main)
+            for call in [*self._unrecorded]:
+                self._finish(call, {"state": "cancelled"})
+        else:
+            self._ends += 1
+            self._finish(self._calls[entry["name"]], entry)
+
+    def _acknowledge(self, name: str, signature: str, summary: str, n: int | None) -> None:
+        call = self._calls.get(name)
+        if call is None or call.signature != signature or call not in self._unrecorded:
+            other = call if call is not None else next(iter(self._unrecorded), None)
+            found = f"now it calls {other.summary}" if other else "now it does not"
+            self._host.abort(
+                f"{other.location if other else self._main.location}: the workflow function does not repeat itself: "
+                f"it first called {summary} as {name}, but {found}. The function is executed again after a long wait "
+                "or a crash, so read clocks with warrener.now(), and files, databases and random numbers in a task"
+            )
+        del self._unrecorded[call]
+        call.n = n
+        if call.is_cancelled and n is not None:
+            self._to_cancel[call] = None
+
+    def _build_turn(self) -> dict[str, Any]:
+        calls, size_bytes = list[dict[str, Any]](), 0
+        for call in self._unrecorded:
+            if len(calls) == MAX_TURN_CALLS or size_bytes > _MAX_TURN_BYTES:
+                break
+            calls.append(self._describe(call))
+            size_bytes += len(json.dumps(calls[-1].get("task")))
+        only = next(iter(self._main.outstanding)) if len(self._main.outstanding) == 1 else None
+        is_simple = self._coroutine_count == 1 and not self._held
+        return {
+            "calls": calls,
+            "cancels": [call.n for call in self._to_cancel][:_MAX_EDGES],
+            "wake_at": self._ends if len(calls) < len(self._unrecorded) or len(self._to_cancel) > _MAX_EDGES
+            else self._ends + max(1, is_simple * self._main.missing_ends),
+            "delay": only.fields.get("delay") if only else None,
+        }  # fmt: skip
+
+    def _describe(self, call: Call) -> dict[str, Any]:
+        """Return the `NewCall` for a call, with the `sources` and `values` from which its worker makes a manifest."""
+        described: dict[str, Any] = {"name": call.name, "signature": call.signature, "summary": call.summary}
+        if call.is_cancelled:
+            return described
+        task, values = dict(call.fields), list[str]()
+        try:
+            if call.kind == "task":
+                arguments, values = self._values.complete_arguments(call.arguments, self._get_argument)
+                task |= {"call": {**task["call"], "args": arguments}} if "call" in task else {"kwargs": arguments}
+        except SerializationError as error:
+            return described | {"problem": str(error)}
+        if (size_bytes := len(json.dumps(task))) > MAX_CALL_BYTES:
+            return described | {"problem": f"the call has {size_bytes:,} bytes; pass a directory or a pattern instead"}
+        sources = [one for need in call.sources for one in (need.coroutine.awaited_files if need.coroutine else [need])]
+        shown = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
+        return described | {
+            "task": task,
+            "group": call.group,
+            "needs": [*{need.n for need in (*shown, call.previous) if need and need.n is not None}][:_MAX_EDGES],
+            "after": [need.name for need in call.after if need.kind != "workflow" and need.outputs is None][
+                :_MAX_EDGES
+            ],
+            "may_reuse": not call.follows_new_work,
+            "sources": [one.source for one in sorted({*sources}, key=lambda one: one.number) if one.source],
+            "values": values,
+        }
+
+    def _get_argument(self, name: str) -> tuple[bool, Any]:
+        """Return whether the result of the call with this name is encoded, and that result."""
+        call = self._calls[name]
+        if call.kind != "task":
+            return False, self.get_value(call)
+        assert call.end is not None
+        return True, self._values.adopt(call.end.get("output"), call.source, restore=self._must_restore(call))
+
+
+def _has_ended(call: Call) -> bool:
+    return call.end is not None
+
+
+def _iter_chain(error: BaseException | None) -> Iterator[BaseException]:
+    for _ in range(100):  # The chain can have a cycle.
+        if error is not None:
+            yield error
+            error = error.__context__
+
+
+def _list_item_keys(items: Sequence[Any]) -> list[str]:
+    """Return what names the items of a map: their own text if that is short and distinct, or else their positions."""
+    names = (
+        item.call.name.rpartition("[")[2][:-1] if isinstance(item, Future) and item.call.group else item
+        for item in items
+    )
+    keys = [name if isinstance(name, str) and _ITEM_KEY_PATTERN.fullmatch(name) else "" for name in names]
+    return keys if all(keys) and len({*keys}) == len(keys) else [*map(str, range(len(keys)))]
+
+
+def _bind(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the given arguments of a call by name, and all arguments including the defaults."""
+    signature = inspect.signature(function)
+    parameters = signature.parameters
+    try:
+        arguments = dict(signature.bind(*args, **kwargs).arguments)
+    except TypeError as error:
+        raise TypeError(f"{function.__name__}(): {error}") from None
+    for name in (name for name, one in parameters.items() if one.kind is one.VAR_KEYWORD):
+        extra = arguments.pop(name, {})
+        if shadowed := extra.keys() & parameters.keys() - {name}:
+            raise TypeError(f"the keyword argument {min(shadowed)} has the name of another parameter; rename it")
+        arguments |= extra
+    defaults = {name: one.default for name, one in parameters.items() if one.default is not one.empty}
+    return arguments, defaults | arguments

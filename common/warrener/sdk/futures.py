@@ -1,0 +1,202 @@
+"""What a workflow function uses besides its tasks: futures, durable waits, and the facts about its run.
+
+Everything here goes through the `Runner` of the current context. On a worker, that is a `warrener.sdk.driver.Driver`.
+Anywhere else, it is a `warrener.sdk.direct.DirectRunner`, which does the work at once in this process.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from datetime import datetime
+
+    from warrener.sdk.options import Condition, Duration, TaskOptions
+
+    _Value = Any  # A future may take the place of any argument, which a `ParamSpec` cannot express.
+else:
+    _Value = type("_Value", (), {})
+
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class CancelledError(BaseException):
+    """The run, or the call whose result was requested, has been cancelled.
+
+    Like `KeyboardInterrupt`, it is not an `Exception`, so only `finally` and `with` see it unless you name it.
+    """
+
+
+class Future(_Value, Generic[R_co]):  # type: ignore[misc]
+    """The result of a call that was started with `submit`. A task that gets a future as an argument gets its value."""
+
+    def result(self) -> R_co:
+        """Wait for the call, and return its value or raise its exception."""
+        raise NotImplementedError
+
+    def exception(self) -> BaseException | None:
+        """Wait for the call, and return its exception, or None if it has succeeded."""
+        raise NotImplementedError
+
+    def cancel(self) -> None:
+        """Stop the call unless it has ended. `result` then raises `CancelledError`."""
+        raise NotImplementedError
+
+    def __bool__(self) -> bool:
+        raise TypeError("a future is neither true nor false; use its .result()")
+
+    def __format__(self, _: str) -> str:
+        raise TypeError("a future cannot be formatted; use its .result()")
+
+    def __reduce__(self) -> Any:
+        raise TypeError("a future can be passed only by itself, or in a list, tuple, dictionary or dataclass")
+
+
+class Request(NamedTuple):
+    """One call that a workflow function makes.
+
+    Attributes:
+        kind: `task`, `workflow`, `shell` or `wait`.
+        subject: The task, the workflow, the command, or the fields of the wait.
+        options: The options of the call.
+        args: Its positional arguments.
+        kwargs: Its keyword arguments.
+    """
+
+    kind: str
+    subject: Any
+    options: TaskOptions
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class Runner(Protocol):
+    """Carries out the calls of a workflow function."""
+
+    def call(self, request: Request) -> Any:
+        """Make a call, and return its value or raise its exception."""
+
+    def submit(self, request: Request) -> Future[Any]:
+        """Start a call."""
+
+    def submit_map(self, requests: Sequence[Request], items: Sequence[Any]) -> list[Future[Any]]:
+        """Start the calls of a map, which has one request for each item."""
+
+    def gather(self, futures: Sequence[Future[Any]]) -> list[Any]:
+        """Wait for all futures, and return their values or raise the exception of the first that has one."""
+
+    def as_completed(self, futures: Sequence[Future[R]]) -> Iterator[Future[R]]:
+        """Yield futures in the order in which they end."""
+
+    def get_run(self) -> CurrentRun:
+        """Return the facts about the run."""
+
+
+ACTIVE_RUNNER: ContextVar[Runner | None] = ContextVar("warrener_runner", default=None)
+"""The runner of the workflow function that is executing, if there is one."""
+PROCESS_RUNNER: list[Runner] = []
+"""The runner of a process that exists only for one workflow function. It also gets the calls of other threads."""
+
+
+def find_runner() -> Runner | None:
+    """Return the runner of the workflow function that is executing, or None outside a workflow."""
+    return PROCESS_RUNNER[0] if PROCESS_RUNNER else ACTIVE_RUNNER.get()
+
+
+def get_runner() -> Runner:
+    """Return the result of `find_runner`, or else a runner that makes plain calls."""
+    return find_runner() or import_module("warrener.sdk.direct").DirectRunner()
+
+
+class CurrentRun:
+    """The run of the workflow function that is executing.
+
+    Attributes:
+        id: The ID of the run, which is empty if the function is called directly.
+    """
+
+    def __init__(self, run_id: str, load_state: Callable[[], dict[str, Any]]) -> None:
+        self.id, self._load_state = run_id, load_state
+
+    @property
+    def state(self) -> dict[str, Any]:
+        """The values that the workflow keeps between its runs, such as a watermark.
+
+        Changes are saved only if the run succeeds, and never by a backfill. A run that uses the state waits until no
+        other run of the workflow is using it.
+        """
+        return self._load_state()
+
+
+def current_run() -> CurrentRun:
+    """Return the run of the workflow function that is executing."""
+    return get_runner().get_run()
+
+
+def as_completed(futures: Iterable[Future[R]]) -> Iterator[Future[R]]:
+    """Yield each of some futures when its call has ended, whether it has succeeded or not."""
+    return get_runner().as_completed([*dict.fromkeys(futures)])
+
+
+def now() -> datetime:
+    """Return the current time in UTC. Unlike `datetime.now`, it gives the same time when the function is replayed."""
+    time: datetime = _wait("now", {})["time"]
+    return time
+
+
+def sleep(duration: Duration) -> None:
+    """Wait for a `timedelta`, a number of seconds, or text such as `"2h"`. A long wait holds no process."""
+    _wait("sleep", {"delay": duration})
+
+
+def approve(question: str, *, timeout: Duration | None = None) -> bool:
+    """Wait until a person has answered in the web UI or with `warrener tasks approve`.
+
+    Returns:
+        Whether they have approved. If nobody answers within `timeout`, the result is False.
+    """
+    return _wait("approve", {"approve": {"timeout": timeout}, "wait": {"question": question}}) is not None
+
+
+def wait_for(*conditions: Condition) -> list[Any]:
+    """Wait until all conditions are met: each is a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping.
+
+    Returns:
+        What has met each condition, such as `{"files": […]}` for a `File`.
+
+    Raises:
+        TimeoutError: If the `timeout` of a condition expires.
+    """
+    values: list[Any] = _wait("wait", {}, awaits=conditions)["awaited"]
+    return values
+
+
+def _wait(name: str, fields: dict[str, Any], **options: Any) -> Any:
+    return get_runner().call(Request("wait", {"wait": {}, **fields}, {"name": name, **options}, (), {}))  # type: ignore[typeddict-item]
+
+
+def replace_futures(value: Any, replace: Callable[[Future[Any]], Any]) -> Any:
+    """Return a value with each future replaced. Only the containers on the way to a future are copied."""
+
+    def visit(item: Any, outer: frozenset[int]) -> Any:
+        if isinstance(item, Future):
+            return replace(item)
+        is_record = hasattr(type(item), "__dataclass_fields__") and hasattr(item, "__dict__")
+        if not (is_record or isinstance(item, (list, tuple, dict))) or id(item) in outer:
+            return item
+        parts, inner = vars(item) if is_record else item, outer | {id(item)}
+        pairs = parts.items() if isinstance(parts, dict) else enumerate(parts)
+        if not (changed := {key: new for key, part in pairs if (new := visit(part, inner)) is not part}):
+            return item
+        if isinstance(item, tuple):
+            return tuple.__new__(type(item), [changed.get(n, part) for n, part in enumerate(item)])
+        copy = import_module("copy").copy(item)
+        for key, new in changed.items():
+            (vars(copy) if is_record else copy)[key] = new
+        return copy
+
+    return visit(value, frozenset())

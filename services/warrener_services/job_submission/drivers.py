@@ -1,0 +1,330 @@
+"""The worker's side of the turns of drivers, which execute workflow functions. See `warrener.sdk.driver`.
+
+A driver's process is an ordinary job that belongs to the attempt which has started it. It outlives that attempt, so
+that the next turn need not replay the history, but it holds no slot between turns. It is only a cache: the worker can
+drop it at any time, and does so after a minute, or at once if the function sleeps for longer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from warrener.core.durations import parse_duration
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.json_utils import Json
+from warrener.files.delivery import open_delivery
+from warrener.files.manifest import NO_TASK, Entry, Manifest, overlay
+from warrener.files.run_files import LocalStore, RunFiles
+from warrener.files.uploads import place_files
+from warrener.fs.threads import run_in_thread
+from warrener.messages.files import Layer, TaskFiles
+from warrener.messages.turns import HistoryPage
+from warrener.sdk.driver_process import REPLIES_PIPE, REQUESTS_PIPE
+from warrener.sdk.encoding import VALUES_DIR, SerializationError, iter_references
+from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobOutputReader
+from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.job_inputs import SourceReader
+from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.functions import FunctionJobs
+from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
+from warrener_services.job_submission.logs import JobLogFollower
+from warrener_services.job_submission.progress import report_wait
+
+IDLE_TIMEOUT_S = 60.0
+MAX_IDLE_PROCESSES = 64
+_LOG_POLL_INTERVAL_S = 0.2
+_EXIT_TIMEOUT_S = 2.0
+_MAX_MESSAGE_BYTES = 256 * 1024 * 1024
+
+
+class StartedJob(NamedTuple):
+    """A job that has been started. `exit` has its final status."""
+
+    job: Job
+    handle: JobHandle
+    exit: asyncio.Future[JobFinished | JobLost]
+    reader: JobOutputReader
+    redactor: SecretRedactor
+
+
+class DriverJobs(NamedTuple):
+    """What `DriverProcesses` needs from the executor of jobs.
+
+    Attributes:
+        start: Starts an attempt's job. It calls its second argument when the job's directory is ready.
+        extend_lease: Lets a job live until a time on the boot-time clock.
+        remove: Kills a job unless it has ended, and removes its files.
+        raise_failure: Raises `TaskFailedError` for a job that has ended with this end of its error output.
+    """
+
+    start: Callable[[AssignedAttempt, Callable[[], None]], Awaitable[StartedJob]]
+    extend_lease: Callable[[JobHandle, float], Awaitable[None]]
+    remove: Callable[[AttemptRef], Awaitable[None]]
+    raise_failure: Callable[[AssignedAttempt, StartedJob, str], object]
+
+
+class _Process:
+    """A driver's process, which is started only when the whole history has arrived."""
+
+    started: StartedJob
+    log: JobLogFollower
+
+    def __init__(self) -> None:
+        self.assignment: AssignedAttempt | None = None
+        """The attempt that has started it."""
+        self.position, self.unsent = 0, list[Json]()
+        self.values: dict[str, list[Entry]] = {}
+        """The files of the values that it has stored, by digest."""
+        self.lease_until_s = 0.0
+        self.idle_timer: asyncio.TimerHandle | None = None
+        self.pipes, self._descriptors, self._buffer = ExitStack(), list[int](), bytearray()
+
+    def create_pipes(self, directory: Path) -> None:
+        """Create both pipes. They are opened for reading and writing, so that nothing waits for the other end."""
+        directory.mkdir(parents=True, exist_ok=True)
+        for name in (REQUESTS_PIPE, REPLIES_PIPE):
+            os.mkfifo(directory / name, 0o600)
+            self._descriptors.append(os.open(directory / name, os.O_RDWR | os.O_NONBLOCK))
+            self.pipes.callback(os.close, self._descriptors[-1])
+
+    async def exchange(self, message: Json, on_wait: Callable[[], Awaitable[None]]) -> dict[str, Any] | None:
+        """Send a message, and return the next one from the process, or None if that has exited."""
+        loop, (requests, replies) = asyncio.get_running_loop(), self._descriptors
+        unsent, answered = memoryview(json.dumps(message).encode() + b"\n"), asyncio.Future[None]()
+
+        def write() -> None:
+            nonlocal unsent
+            with suppress(BlockingIOError):
+                unsent = unsent[os.write(requests, unsent) :]
+            if not unsent:
+                loop.remove_writer(requests)
+
+        def read() -> None:
+            with suppress(BlockingIOError):
+                self._buffer += os.read(replies, 1024 * 1024)
+            if not answered.done() and (self._buffer.endswith(b"\n") or len(self._buffer) > _MAX_MESSAGE_BYTES):
+                answered.set_result(None)
+
+        loop.add_reader(replies, read)
+        loop.add_writer(requests, write)
+        try:
+            events: list[asyncio.Future[Any]] = [answered, self.started.exit]
+            while not (await asyncio.wait(events, timeout=_LOG_POLL_INTERVAL_S, return_when="FIRST_COMPLETED"))[0]:
+                await on_wait()
+        finally:
+            loop.remove_reader(replies)
+            loop.remove_writer(requests)
+        line, self._buffer = self._buffer, bytearray()
+        return json.loads(line) if answered.done() else None
+
+
+class DriverProcesses:
+    """Executes the turns of drivers, and keeps their processes in between."""
+
+    def __init__(self, jobs: DriverJobs, files: JobFiles, functions: FunctionJobs) -> None:
+        self._jobs, self._files, self._functions = jobs, files, functions
+        self._idle: dict[TaskRef, _Process] = {}
+        """The one that has been idle for longest comes first."""
+        self._active: dict[AttemptRef, _Process] = {}
+        self._owners: set[AttemptRef] = set()
+        self._removals: set[asyncio.Task[None]] = set()
+
+    def owns_job_of(self, ref: AttemptRef) -> bool:
+        """Return whether the job that an attempt has started is a driver's process, which is removed here."""
+        return ref in self._owners
+
+    async def execute(self, assignment: AssignedAttempt, page: HistoryPage) -> dict[str, Json]:
+        """Execute one turn, and return its `TurnReport`."""
+        process = self._idle.pop(assignment.ref.task, None) or _Process()
+        if process.idle_timer is not None:
+            process.idle_timer.cancel()
+        if process.assignment is not None and process.started.exit.done():
+            self._discard(process)
+            process = _Process()
+        self._active[assignment.ref], is_kept = process, False
+        try:
+            if page.start <= process.position:
+                process.unsent += (new := page.entries[process.position - page.start :])
+                process.position += len(new)
+            report: dict[str, Json] = {"position": process.position, "has_run": False}
+            if page.is_last and process.position == page.start + len(page.entries):
+                report = await self._run_turn(assignment, process, page.replayed)
+            is_kept = report.get("is_kept", True)
+            return report
+        finally:
+            del self._active[assignment.ref]
+            if is_kept:
+                self._keep(assignment.ref.task, process)
+            else:
+                self._discard(process)
+
+    async def extend_lease(self, assignment: AssignedAttempt) -> bool:
+        """Let the process of a turn outlive the turn's lease and its idle time. Return whether there is such a turn."""
+        process, until_s = self._active.get(assignment.ref), (assignment.lease_until_s or 0.0) + IDLE_TIMEOUT_S
+        if process is None or process.assignment is None:
+            return False
+        if process.lease_until_s < until_s:
+            process.lease_until_s = until_s + IDLE_TIMEOUT_S
+            await self._jobs.extend_lease(process.started.handle, process.lease_until_s)
+        return True
+
+    async def aclose(self) -> None:
+        """End all idle processes."""
+        while self._idle:
+            self._discard(self._idle.popitem()[1])
+        if self._removals:
+            await asyncio.wait(self._removals)
+
+    def _keep(self, task: TaskRef, process: _Process) -> None:
+        def expire(task: TaskRef) -> None:
+            self._discard(self._idle.pop(task))
+
+        if task in self._idle:  # The scheduler has replaced an attempt that was still running here.
+            expire(task)
+        self._idle[task] = process
+        process.idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, expire, task)
+        if len(self._idle) > MAX_IDLE_PROCESSES:
+            expire(next(iter(self._idle)))
+
+    def _discard(self, process: _Process) -> None:
+        async def remove(ref: AttemptRef) -> None:
+            await self._jobs.remove(ref)
+            self._owners.discard(ref)
+
+        process.pipes.close()
+        if process.idle_timer is not None:
+            process.idle_timer.cancel()
+        if process.assignment is not None:
+            self._removals.add(removal := asyncio.create_task(remove(process.assignment.ref)))
+            removal.add_done_callback(self._removals.discard)
+
+    async def _run_turn(self, assignment: AssignedAttempt, process: _Process, replayed: int) -> dict[str, Json]:
+        if process.assignment is None:
+            directory = self._functions.get_values_dir(assignment.dispatch).parent
+            process.started = await self._jobs.start(assignment, partial(process.create_pipes, directory))
+            process.log = JobLogFollower(process.started.reader, assignment, process.started.redactor)
+            process.assignment = assignment
+            self._owners.add(assignment.ref)
+        await self.extend_lease(assignment)
+        assignment.redact = process.started.redactor.redact_message
+        process.log.continue_in(assignment)
+        files = self._files.open(assignment.dispatch, partial(report_wait, assignment))
+        message, process.unsent = {"entries": process.unsent, "replayed": replayed}, []
+        try:
+            with translate_os_errors("cannot work on the files of the workflow function"):
+                while (reply := await process.exchange(message, partial(_read_log, process))) and "sources" in reply:
+                    await self._provide(assignment, process, files, reply)
+                    message = {}
+                turn = None if reply is None else await self._complete(assignment, process, files, reply)
+        except SerializationError as error:
+            raise TaskFailedError(FailureCause.REJECTED, f"cannot get the result of a call: {error}") from error
+        if turn is None or not turn.get("is_kept", True):
+            process.pipes.close()
+            await asyncio.wait([process.started.exit], timeout=_EXIT_TIMEOUT_S)
+        await _read_log(process)
+        if turn is None:
+            await run_in_thread(self._jobs.raise_failure, assignment, process.started, process.log.stderr_tail)
+            raise TaskFailedError(FailureCause.ERROR, "the workflow function's process exited before it had returned")
+        return turn
+
+    async def _provide(
+        self, assignment: AssignedAttempt, process: _Process, files: RunFiles, request: Mapping[str, Any]
+    ) -> None:
+        """Give a process the stored values of a result, or the outputs of some commands."""
+        assert process.assignment is not None
+        view = await files.load(_to_layers(request["sources"]))
+        if "fetch" in request:
+            entries = await self._functions.select_values([*iter_references(request["fetch"])], view, files)
+            await files.fetch(entries)
+            directory = Path(self._functions.get_support_dir(process.assignment.dispatch))
+            await run_in_thread(_place_values, entries, directory, files)
+            return
+        entries = [e for e in view.select(".") if not e.is_in_project and e.path.partition("/")[0] != VALUES_DIR]
+        await files.fetch(entries)
+        for name, path in (await run_in_thread(_deliver, entries, process.started.job.directory, files)).items():
+            assignment.log("stderr", f"warning: moved your {name} to {path}, because a task has written that path\n")
+
+    async def _complete(
+        self, assignment: AssignedAttempt, process: _Process, files: RunFiles, reply: Mapping[str, Any]
+    ) -> dict[str, Json]:
+        """Turn the last message of a turn into its report, by storing the values and the manifests of its calls."""
+        if "turn" not in reply:
+            return {"position": 0, "has_run": False, "is_kept": False}
+        turn = reply["turn"]
+        if process.started.redactor.is_in_result(turn):
+            raise TaskFailedError(FailureCause.REJECTED, SECRET_IN_RESULT_MESSAGE)
+        if reply["missed"]:
+            await self._functions.check_missed_files(assignment.parse_spec(JobSpec), reply["missed"])
+        await self._store_values(process, files)
+        for call in turn.get("calls", ()):
+            if manifest := await _combine(process, files, call.pop("sources", ()), call.pop("values", ())):
+                call["manifest"] = await files.save(manifest)
+        if "end" in turn and (manifest := await _combine(process, files, (), turn["end"].pop("values", ()))):
+            assignment.files = TaskFiles(await files.save(manifest), manifest.content_digest)
+        delay_s = 0.0
+        with suppress(ValueError):  # The scheduler rejects the call.
+            delay_s = parse_duration(turn.pop("delay", None) or 0).total_seconds()
+        return {**turn, "position": process.position, "is_kept": "end" not in turn and delay_s <= IDLE_TIMEOUT_S}
+
+    async def _store_values(self, process: _Process, files: RunFiles) -> None:
+        """Move what a process has stored in this turn to the run's store."""
+        assert process.assignment is not None
+        if not (directory := self._functions.get_values_dir(process.assignment.dispatch)).exists():
+            return
+        reader = SourceReader(self._files.access, files.local.digests)
+
+        def list_values() -> list[Entry]:
+            root = directory.parent.resolve() / VALUES_DIR
+            return [*map(reader.add_digest, reader.list_entries(VALUES_DIR, root, root=root))][1:]
+
+        entries = await run_in_thread(list_values)
+        await LocalStore(files.local).put({e.key: Path(e.source) for e in entries if e.kind == "file"}, lambda _: None)
+        stored: dict[str, list[Entry]] = {}
+        for entry in await files.share(entries):
+            stored.setdefault(entry.path.split("/")[1], []).append(entry._replace(mtime_ns=0))
+        process.values |= stored
+        await run_in_thread(partial(shutil.rmtree, directory, ignore_errors=True))
+
+
+async def _read_log(process: _Process) -> None:
+    while True:
+        before, has_ended = process.log.read_bytes, process.started.exit.done()
+        await run_in_thread(partial(process.log.read, ended=has_ended))
+        process.log.flush()
+        if has_ended or before == process.log.read_bytes:
+            return
+
+
+def _to_layers(sources: Iterable[Sequence[Any]]) -> list[Layer]:
+    return [Layer(int(n), str(manifest), is_direct=True) for n, manifest in sources]
+
+
+async def _combine(
+    process: _Process, files: RunFiles, sources: Sequence[Sequence[Any]], values: Iterable[str]
+) -> Manifest:
+    """Return one manifest with the outputs of some tasks, and with some values that a process has stored."""
+    own = Manifest(entry._replace(task=NO_TASK) for digest in values for entry in process.values.get(digest, ()))
+    return overlay([(await files.load(_to_layers(sources))).combine(), own]) if sources else own
+
+
+def _place_values(entries: Sequence[Entry], directory: Path, files: RunFiles) -> None:
+    for entry in (entry for entry in entries if entry.kind == "directory"):
+        (directory / entry.path).mkdir(parents=True, exist_ok=True)
+    if lacking := place_files([entry for entry in entries if entry.kind == "file"], directory, files.local):
+        raise OSError(f"{lacking[0].path} has disappeared from the store")
+
+
+def _deliver(entries: Sequence[Entry], directory: Path, files: RunFiles) -> Mapping[str, object]:
+    with open_delivery(directory, files.local) as delivery:
+        delivery.place(entries)
+    return delivery.backups
