@@ -16,13 +16,11 @@ import pytest
 
 from tests.support.terminal import Terminal
 from warrener.client.endpoints import return_values
-from warrener.client.function_packages import build_function_package
 from warrener.client.results import load_run_result
 from warrener.client.sync_client import Client
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.fs.site_layout import SiteLayout
-from warrener.sdk.values import ConstantStore, Source, build_argument, build_for_each
 
 SOURCE = """\
 from dataclasses import dataclass

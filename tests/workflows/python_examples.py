@@ -17,7 +17,7 @@ from typing import Any, Literal, assert_type
 
 from pydantic import BaseModel, field_validator
 
-from warrener import Dataset, File, branch, shell, task, workflow
+from warrener import Dataset, File, shell, task, workflow
 
 
 class Mode(Enum):
@@ -119,24 +119,20 @@ def typed_parameters(  # noqa: PLR0917
 
 @workflow
 def graph(n: int) -> dict[str, Any]:
-    numbers = add.options(max_parallel=2).map(add.map(count_to(n), b=10))
+    numbers = add.options(max_parallel=2).map(add.submit_map(count_to(n), b=10))
     table = make_table(3_000)
     return {
         "numbers": numbers,
         "total": total(numbers[0], numbers[-1], add_two(n)),
         "parts": echo((table["rows"][2_999], table["window"].start)),
-        "branch": branch(
-            is_positive(n),
-            lambda: {"inner": branch(is_positive(0), lambda: fail("inner"), lambda: n)},
-            lambda: branch(is_positive(1), lambda: fail("outer"), lambda: numbers),
-        ),
+        "branch": {"inner": fail("inner") if is_positive(0) else n} if is_positive(n) else fail("outer"),
         "constant": echo("{{ params.n }} {% if %}"),
     }
 
 
 @workflow
 def failing_branch() -> Any:
-    return echo(branch(is_positive(1), lambda: fail("chosen")))
+    return echo(fail("chosen") if is_positive(1) else None)
 
 
 @workflow
@@ -160,10 +156,9 @@ def daily_sales(day: date) -> None:
 
 async def check_types() -> None:
     assert_type(add(1), int)
-    assert_type(add.options(retries=1, needs=[add(1)])(1, b=2), int)
+    assert_type(add.options(retries=1, needs=[add.submit(1)])(1, b=2), int)
     assert_type(add.map(range(3), b=2), list[int])
     assert_type(add_two.run(n=1), int)
-    assert_type(branch(is_positive(1), lambda: add(1), lambda: "none"), int | str)
     await count_to(3)
     add("one")  # type: ignore[arg-type]
     add(1, c=2)  # type: ignore[call-arg]

@@ -14,13 +14,13 @@ from typing import Any, NamedTuple
 import pytest
 
 from warrener.api.tasks import TaskView
+from warrener.client.python_definitions import DefinitionBuilder
 from warrener.client.results import load_run_result
 from warrener.client.run_progress import read_log_tail
 from warrener.client.run_summary import summarize_run
 from warrener.client.sync_client import Client
-from warrener.client.tracing.compiler import WorkflowCompiler
-from warrener.client.tracing.errors import is_user_file
 from warrener.client.uploads import Upload, read_directory
+from warrener.client.user_code import is_user_file
 from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, load_workflow_file, split_workflow_name
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
@@ -31,9 +31,8 @@ from warrener.core.task_states import TaskState
 from warrener.fs.site_layout import SiteLayout
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.encoding import VALUES_DIR
-from warrener.sdk.serialization import Decoder
+from warrener.sdk.serialization import Decoder, to_plain_json
 from warrener.sdk.storage import ValueStore
-from warrener.sdk.values import to_parameter
 from warrener.worker.startup import get_site
 from warrener.workflows.loader import set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -122,14 +121,14 @@ class WorkflowTestRunner:
             definition = load_workflow_file(path, name, overrides=overrides).definition
         else:
             raise TypeError(f"expected a @workflow function, the path of a file, or a mapping, got {workflow!r:.80}")
-        yield _Workflow(definition.definition, {name: to_parameter(value) for name, value in params.items()}, package)
+        yield _Workflow(definition.definition, {name: to_plain_json(value) for name, value in params.items()}, package)
 
     def _compile(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
-        compiler = WorkflowCompiler(workflow)
-        compiled = compiler.compile(params)
-        fields = set_directory(compiled.definition, self._root if compiler.file is None else compiler.directory)
-        definition = WorkflowDefinition.parse(fields, locate=compiled.locate)
-        return _Workflow(definition.definition, compiled.params, compiled.package, compiled.functions)
+        builder = DefinitionBuilder(workflow)
+        built = builder.build(params)
+        fields = set_directory(built.definition, self._root if builder.file is None else builder.directory)
+        definition = WorkflowDefinition.parse(fields, locate=builder.locate)
+        return _Workflow(definition.definition, built.params, built.package)
 
 
 @contextmanager

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-import json
 import shlex
 import shutil
 import subprocess
@@ -21,7 +20,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import NonCallableMock
 
-from warrener.client.tracing.task_fields import RESULT_HOOK_SCRIPT
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
@@ -33,9 +31,8 @@ from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import VALUES_DIR, SerializationError
 from warrener.sdk.job import decode_argument
-from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
+from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
 from warrener.sdk.storage import ValueStore, hash_file
-from warrener.sdk.values import to_parameter
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, SourceReader
@@ -256,10 +253,8 @@ class StubbingJobExecutor(JobExecutor):
         command = Command(assignment.dispatch.task_name, text, dict(spec.env), inputs, [*spec.outputs])
         value = await self._stubs.call(assignment, command)
         if (output := await run_in_thread(_write_files, value, directory, spec.outputs)) is not None:
-            return _encode(to_parameter, output)
-        # In a Python workflow, the result of a command is the paths of its outputs.
-        reports_paths = spec.after is not None and RESULT_HOOK_SCRIPT in spec.after.argv
-        return json.loads(spec.after.argv[-1]) if spec.after and reports_paths else {"exit_code": 0}
+            return _encode(to_plain_json, output)
+        return {"exit_code": 0}
 
     async def _call_function_stub(
         self, assignment: AssignedAttempt, spec: JobSpec, inputs: dict[str, Path], directory: Path
@@ -312,7 +307,7 @@ class StubbingStageExecutor(StageExecutor):
 
         output = await run_in_thread(write)
         await run.commit()
-        return _encode(to_parameter, output)
+        return _encode(to_plain_json, output)
 
 
 class StubCallExecutor:
@@ -328,4 +323,4 @@ class StubCallExecutor:
             name = self._stubs.get_prefix(assignment.dispatch.workflow) + get_map_name(assignment.dispatch.task_name)
             message = f"a test has no workers for calls and external jobs; pass stubs={{{name!r}: …}}"
             raise TaskFailedError(FailureCause.REJECTED, message)
-        return _encode(to_parameter, await self._stubs.call(assignment, assignment.dispatch.body.get("args", {})))
+        return _encode(to_plain_json, await self._stubs.call(assignment, assignment.dispatch.body.get("args", {})))

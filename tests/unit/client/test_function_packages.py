@@ -12,7 +12,7 @@ from types import ModuleType
 
 import pytest
 
-from warrener.client.function_packages import FunctionPackage, build_function_package
+from warrener.client.function_packages import FunctionPackage
 from warrener.core.errors import InvalidRequestError
 
 ETL = """\

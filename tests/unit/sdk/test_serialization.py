@@ -26,9 +26,8 @@ from hypothesis import strategies as st
 from tests.support.sampling import case_count
 from warrener.sdk.conversion import convert, describe_type
 from warrener.sdk.encoding import SerializationError, get_digest, select_part, to_plain, to_readable, wrap_templates
-from warrener.sdk.serialization import INLINE_BYTES, Decoder, Encoder
-from warrener.sdk.storage import ValueStore, iter_all_references
-from warrener.sdk.values import ConstantStore, build_argument, to_parameter
+from warrener.sdk.serialization import INLINE_BYTES, Decoder, Encoder, to_plain_json
+from warrener.sdk.storage import ConstantStore, ValueStore, iter_all_references
 from warrener.worker.results import build_success
 from warrener.workflows.templates.compiler import iter_strings
 
@@ -136,7 +135,9 @@ def test_values_round_trip_with_their_types(store: ValueStore, value: Any, limit
 @settings(max_examples=case_count(40))
 def test_constants_survive_a_definition_and_contain_no_templates(tmp_path_factory, value: Any) -> None:
     constants, directory = ConstantStore(), tmp_path_factory.mktemp("package")
-    node = json.loads(json.dumps(build_argument(value, constants), sort_keys=True, allow_nan=False))
+    node = json.loads(
+        json.dumps(Encoder(constants, for_definition=True).encode(value, 4_096), sort_keys=True, allow_nan=False)
+    )
     assert not any("{{" in text or "\0" in text for _, text in iter_strings(node, ()))
     for name, content in constants.files.items():
         (directory / name).parent.mkdir(parents=True)
@@ -251,7 +252,7 @@ def test_unsupported_value_is_reported_with_its_place(store: ValueStore) -> None
     ],
 )
 def test_parameters_are_converted_to_the_annotated_type(annotation: Any, value: Any) -> None:
-    assert convert(json.loads(json.dumps(to_parameter(value))), describe_type(annotation)) == value
+    assert convert(json.loads(json.dumps(to_plain_json(value))), describe_type(annotation)) == value
 
 
 def test_parameter_of_the_wrong_type_is_an_error() -> None:

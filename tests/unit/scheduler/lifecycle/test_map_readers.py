@@ -28,7 +28,6 @@ from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.sdk.serialization import Decoder, Encoder
 from warrener.sdk.storage import ValueStore
-from warrener.sdk.values import ConstantStore, Source, build_argument, build_for_each
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.loader import load_workflow

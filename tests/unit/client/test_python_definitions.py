@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 import python_examples as examples
 from python_examples import Window, add, add_two, count_to, echo, total
 from tests.support.sampling import case_count
-from warrener import File, InvalidWorkflowError, branch, shell, task, workflow
+from warrener import File, InvalidWorkflowError, shell, task, workflow
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.sdk.job import decode_argument
 from warrener.sdk.options import TaskOptions, WorkflowOptions
