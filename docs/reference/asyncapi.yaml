@@ -1718,6 +1718,11 @@ components:
           maxItems: 4000
           title: Layers
           type: array
+        history:
+          anyOf:
+          - $ref: '#/components/schemas/HistoryPage'
+          - type: 'null'
+          default: null
         is_fast:
           default: true
           title: Is Fast
@@ -2447,6 +2452,33 @@ components:
       type: object
       required:
       - kind
+    HistoryPage:
+      description: The entries of a run's history from the position `start`.
+      properties:
+        start:
+          maximum: 2147483647
+          minimum: 0
+          title: Start
+          type: integer
+        entries:
+          items:
+            additionalProperties: true
+            type: object
+          title: Entries
+          type: array
+        is_last:
+          title: Is Last
+          type: boolean
+        replayed:
+          title: Replayed
+          type: integer
+      required:
+      - start
+      - entries
+      - is_last
+      - replayed
+      title: HistoryPage
+      type: object
     HostAttributes:
       description: The hardware and software of a worker's host, as reported by the worker.
       properties:
@@ -4574,6 +4606,7 @@ components:
       - switch
       - workflow
       - approve
+      - wait
       - driver
       title: TaskKind
       type: string
