@@ -6,7 +6,7 @@ import logging
 import subprocess
 import sys
 import threading
-from datetime import date
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -47,6 +47,48 @@ def etl(day: date):
     return load(square.map(extract(day)), report), load([])
 """
 
+FLOWS = """
+import time
+from datetime import timedelta
+
+from warrener import File, approve, current_run, now, shell, sleep, task, wait_for, workflow
+
+@task
+def fetch(key):
+    raise RuntimeError("this must not run")
+
+@task
+def unused():
+    raise RuntimeError("this must not run")
+
+@workflow
+def inner():
+    try:
+        fetch.map(["a"])
+    except KeyError as error:
+        return error.args
+
+@workflow
+def recover():
+    return [inner(), *fetch.options(worker="images").map(["b"]), shell.submit("scp a b:").exception().returncode]
+
+@workflow
+def waits():
+    state = current_run().state
+    while now() < state["last"] + timedelta(days=2):
+        sleep("1d")
+    state["last"] = now()
+    return approve("One?"), approve("Two?"), wait_for(File("never"))
+
+@workflow
+def unstable():
+    fetch(time.time_ns())
+
+@workflow
+def single():
+    fetch(1)
+"""
+
 PIPELINE = """
 workflow: pipeline
 params: {samples: [A, B]}
@@ -77,6 +119,7 @@ def project(tmp_path):
     (tmp_path / "data/A.fastq").write_text("A\n")
     (tmp_path / "pipeline.yaml").write_text(PIPELINE)
     (tmp_path / "etl.py").write_text(ETL)
+    (tmp_path / "flows.py").write_text(FLOWS)
     return tmp_path
 
 
@@ -94,11 +137,36 @@ def test_python_workflow_runs_with_stubs(run_workflow, project, monkeypatch):
     run = run_workflow(project / "etl.py", {"day": date(2026, 12, 1)}, stubs=stubs)
     assert run.result == (date(2026, 1, 15), date(2026, 1, 1))
     assert run.tasks["extract"].calls == [{"day": date(2026, 12, 1)}]
-    assert run.tasks["square"].output == [4, 10]
+    assert [run.tasks[f"square[{n}]"].output for n in range(2)] == [4, 10]
     assert run.tasks["square[0]"].log == "squaring 2\n"
     assert (run.tasks["load"].attempts, reports) == (2, ["text", "text"])
     assert run.tasks["load-2"].output == date(2026, 1, 1)
     assert "etl" not in sys.modules
+
+
+def test_workflow_function_catches_the_exception_of_a_stub(run_workflow, project):
+    stubs = {"fetch": Mock(side_effect=KeyError("a")), "fetch[b]": 2, "scp": Mock(side_effect=OSError), "unused": 0}
+    run = run_workflow(f"{project}/flows.py:recover", stubs=stubs)
+    assert run.result == [("a",), 2, 1]
+    assert run.states == {"inner.fetch[a]": "failed", "fetch[b]": "succeeded", "scp": "failed"}
+
+
+def test_clock_approvals_sensors_and_state_have_stubs(run_workflow, project):
+    start = datetime(2026, 12, 1, tzinfo=UTC)
+    stubs = {"now": start, "approve": True, "approve-2": False, "wait": [{"files": ["a"]}], "state": {"last": start}}
+    run = run_workflow(f"{project}/flows.py:waits", stubs=stubs)
+    assert run.result == (True, False, [{"files": ["a"]}])
+    assert run.saved_state == {"last": start + timedelta(days=2)}
+
+
+def test_workflow_function_that_does_not_repeat_itself_fails(run_workflow, project):
+    with pytest.raises(TaskFailedError, match=r"flows.py:\d+: the workflow function does not repeat itself"):
+        run_workflow(f"{project}/flows.py:unstable", stubs={"fetch": None})
+
+
+def test_unknown_stub_of_a_python_workflow_is_an_error(run_workflow, project):
+    with pytest.raises(ValueError, match=r"no task 'fetsh'.*did you mean 'fetch'"):
+        run_workflow(f"{project}/flows.py:single", stubs={"fetsh": None, "fetch": None})
 
 
 def test_file_pipeline_leaves_the_project_and_the_process_as_they_were(run_workflow, project, monkeypatch, capsys):

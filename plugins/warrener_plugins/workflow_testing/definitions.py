@@ -50,7 +50,11 @@ def adapt_definition(definition: Mapping[str, Any], stubbed: Collection[str], pu
 
 def _adapt_workflow(body: Mapping[str, Any], stubbed: Collection[str], published: Path) -> Fields:
     fields = _without(body, _DEPLOYMENT_FIELDS)
-    tasks = {name: _adapt_task(task, is_stubbed=name in stubbed) for name, task in body["tasks"].items()}
+    # A workflow function needs no environment of its own, because the test has been able to import it.
+    tasks = {
+        name: adapt_task(task, is_stubbed=name in stubbed or "is_driver" in task)
+        for name, task in body["tasks"].items()
+    }
     if stubbed and (awaits := fields.pop("awaits", None)):
         for name, task in tasks.items():
             if not (name in stubbed or name in body.get("finally", ()) or task.get("needs")):
@@ -65,16 +69,17 @@ def _adapt_workflow(body: Mapping[str, Any], stubbed: Collection[str], published
     return fields
 
 
-def _adapt_task(original: Fields, *, is_stubbed: bool) -> Fields:
+def adapt_task(original: Fields, *, is_stubbed: bool) -> Fields:
+    """Return the fields that a task, or a call of a Python workflow, has in a test."""
     task = _without(original, {*_INSTALLATION_FIELDS, "delay", "target", "target_options"})
     if "retries" in task:
         task["retries"] = _adapt_retry(task["retries"])
     if isinstance(task.get("repeat"), dict):
         task["repeat"] = _without(task["repeat"], {"delay"})
     if "external" in task:
-        task = _convert_to_call(_without(task, {"external", "defer"}), task["external"].get("args"))
+        task = convert_to_call(_without(task, {"external", "defer"}), task["external"].get("args"))
     elif "call" in task:
-        task = _convert_to_call(task, task["call"].get("args"))
+        task = convert_to_call(task, task["call"].get("args"))
     return _adapt_stubbed_task(task) if is_stubbed else task
 
 
@@ -84,7 +89,7 @@ def _adapt_stubbed_task(original: Fields) -> Fields:
         task = map_leaves(task, _remove_awaited)
     if "workflow" in task:
         retry = {"retries": _without(task["retries"], {"child"})} if "retries" in task else {}
-        return _convert_to_call(_without(task, {"workflow", "params"}) | retry, task.get("params"))
+        return convert_to_call(_without(task, {"workflow", "params"}) | retry, task.get("params"))
     if is_job(task):
         task |= dict.fromkeys(SOFTWARE_FIELDS, False)
         if "application" in task:
@@ -92,7 +97,7 @@ def _adapt_stubbed_task(original: Fields) -> Fields:
         if "resources." not in dump_json(task):  # No worker here may have the GPUs or the nodes.
             task.pop("resources", None)
         return task
-    return task if task.keys() & {"stage", "call"} else _convert_to_call(task, None)
+    return task if task.keys() & {"stage", "call"} else convert_to_call(task, None)
 
 
 def _remove_awaited(value: Any) -> Any:
@@ -102,7 +107,8 @@ def _remove_awaited(value: Any) -> Any:
     return _TEMPLATE_PATTERN.sub(lambda found: "awaited" if re.search(r"\bawaited\b", found[0]) else found[0], value)
 
 
-def _convert_to_call(task: Fields, args: Any) -> Fields:
+def convert_to_call(task: Fields, args: Any) -> Fields:
+    """Return a task as a call that `StubCallExecutor` gets."""
     return {**task, "call": {"function": f"{STUB_APP}.stub", "args": args or {}}}
 
 

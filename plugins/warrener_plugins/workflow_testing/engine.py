@@ -195,6 +195,7 @@ async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
         try:
             await run_worker(settings, None, executor)
         finally:
+            await executor.drivers.aclose()
             await stop_all_jobs(site.attempts_dir)
             await urls.close()
 

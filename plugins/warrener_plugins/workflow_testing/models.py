@@ -82,9 +82,11 @@ class RunResult:
     Attributes:
         state: `succeeded`, `failed` or `cancelled`.
         result: The return value of a Python workflow that has succeeded, and otherwise `None`.
-        tasks: The tasks, maps and map items by name, such as `align` and `align[B]`.
+        tasks: The tasks, maps and map items by name, such as `align` and `align[B]`. A Python workflow has one
+            entry for each call.
         directory: The run directory, with the files that the tasks have produced.
         published: The temporary directory to which `publish` has delivered, instead of `results/`.
+        saved_state: What a Python workflow that has succeeded leaves in `current_run().state`, if it has used that.
     """
 
     state: str
@@ -92,6 +94,7 @@ class RunResult:
     tasks: dict[str, TaskResult] = field(repr=False)
     directory: Path
     published: Path
+    saved_state: dict[str, Any] | None = None
 
     @property
     def states(self) -> dict[str, str]:
@@ -122,7 +125,7 @@ class RunWorkflow(Protocol):
             params: The values of the workflow's parameters.
             stubs: What replaces some of the tasks: a value, `Files`, or a callable that returns one of these. A key is
                 a `@task` function, or the name of a task, of a map item (`align[B]`), or of a task in a sub-workflow
-                (`WORKFLOW/TASK`).
+                (`WORKFLOW/TASK`). A Python workflow also takes `now`, `approve`, `wait` and `state`.
             check: Whether to raise an error if the run does not succeed.
             timeout: The number of seconds after which the run is stopped.
             secrets: The secrets that tasks may ask for, by name.

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import partial
@@ -29,7 +30,8 @@ from warrener.core.run_states import RunState
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX
 from warrener.core.task_states import TaskState
 from warrener.fs.site_layout import SiteLayout
-from warrener.sdk.decorators import WorkflowFunction
+from warrener.sdk.decorators import TaskFunction, WorkflowFunction
+from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import VALUES_DIR
 from warrener.sdk.serialization import Decoder, to_plain_json
 from warrener.sdk.storage import ValueStore
@@ -48,7 +50,7 @@ class _Workflow(NamedTuple):
     definition: dict[str, Json]
     params: Mapping[str, Json]
     package: Upload | None = None
-    functions: Mapping[str, Callable[..., Any]] = {}
+    function_names: Collection[str] = ()
 
 
 class WorkflowTestRunner:
@@ -73,7 +75,7 @@ class WorkflowTestRunner:
         directory = self._tmp_path_factory.mktemp("warrener")
         roots, published = (self._tmp_path_factory.getbasetemp(), self._root), directory / "results"
         with self._load(workflow, params or {}, code) as loaded:
-            found = Stubs(stubs or {}, loaded.definition, loaded.functions)
+            found = Stubs(stubs or {}, loaded.definition, loaded.function_names)
             definition = adapt_definition(loaded.definition, found.by_name, published)
             with run_engine(directory / "state", roots, found) as (client, settings):
                 settings.secrets_dir.mkdir(mode=0o700, exist_ok=True)
@@ -94,10 +96,11 @@ class WorkflowTestRunner:
                     failure = summary.failure
                     cause = None if failure is None else found.errors.get((failure.run, failure.task.name))
                     raise summary.build_error(with_commands=False) from cause
-                value = load_run_result(client, run.id, definition, loaded.package) if has_succeeded else None
+                value = load_run_result(client, run.id) if has_succeeded and found.is_python else None
                 reader = _ResultReader(client, get_site(settings), found, published)
                 result = reader.read_run(run.id, value)
-            found.check_names(reader.names, has_succeeded=has_succeeded)
+            if has_succeeded:
+                found.check_names(reader.names)
             return result
 
     @contextmanager
@@ -106,7 +109,7 @@ class WorkflowTestRunner:
     ) -> Iterator[_Workflow]:
         """Load a workflow without checking its inputs, which only the tasks that really run need."""
         if isinstance(workflow, WorkflowFunction):
-            yield self._compile(workflow, params)
+            yield self._load_function(workflow, params)
             return
         package = None if code is None else read_directory(self._root / code)
         overrides = {} if package is None else {"code": package.code}
@@ -116,19 +119,21 @@ class WorkflowTestRunner:
             path, name = split_workflow_name(self._root / workflow)
             if path.suffix == PYTHON_SUFFIX:
                 with _undo_imports():
-                    yield self._compile(find_python_workflow(path, name), params)
+                    yield self._load_function(find_python_workflow(path, name), params)
                 return
             definition = load_workflow_file(path, name, overrides=overrides).definition
         else:
             raise TypeError(f"expected a @workflow function, the path of a file, or a mapping, got {workflow!r:.80}")
         yield _Workflow(definition.definition, {name: to_plain_json(value) for name, value in params.items()}, package)
 
-    def _compile(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
+    def _load_function(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
         builder = DefinitionBuilder(workflow)
         built = builder.build(params)
         fields = set_directory(built.definition, self._root if builder.file is None else builder.directory)
         definition = WorkflowDefinition.parse(fields, locate=builder.locate)
-        return _Workflow(definition.definition, built.params, built.package)
+        namespace = inspect.unwrap(workflow.function).__globals__
+        names = [item.__name__ for item in namespace.values() if isinstance(item, TaskFunction)]
+        return _Workflow(definition.definition, built.params, built.package, names)
 
 
 @contextmanager
@@ -171,10 +176,12 @@ class _ResultReader:
         directory = self._site.get_run_dir(RunId(run))
         self._client.get_run_directory(run)  # This brings the directory up to date.
         views = [view for view in self._iter_tasks(run) if not view.name.startswith(GENERATED_TASK_PREFIX)]
+        views = [view for view in views if not (self._stubs.is_python and view.name == DRIVER_TASK)]
         prefix = self._stubs.get_prefix(detail.workflow)
         self.names += [prefix + view.name for view in views]
         tasks = {view.name: self._read_task(run, prefix, view, views) for view in views}
-        return RunResult(str(detail.state), value, tasks, directory, self._published)
+        state = Decoder(ValueStore(directory), trusts_all=True).decode(self._stubs.saved_state)
+        return RunResult(str(detail.state), value, tasks, directory, self._published, state)
 
     def _iter_tasks(self, run: str) -> Iterator[TaskView]:
         page = self._client.list_tasks(run, limit=1_000)

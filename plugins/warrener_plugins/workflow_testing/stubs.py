@@ -5,21 +5,26 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
+import re
 import shlex
 import shutil
 import subprocess
 import threading
+import time
 import traceback
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import NonCallableMock
 
+from warrener.client.workflow_files import has_driver
+from warrener.core.durations import parse_duration
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
@@ -30,14 +35,15 @@ from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import VALUES_DIR, SerializationError
-from warrener.sdk.job import decode_argument
+from warrener.sdk.exceptions import encode_exception
+from warrener.sdk.job import FUNCTION_ARGUMENT, PICKLED_MODULE
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
-from warrener.sdk.storage import ValueStore, hash_file
+from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
-from warrener_plugins.workflow_testing.definitions import iter_workflows
+from warrener_plugins.workflow_testing.definitions import adapt_task, convert_to_call, iter_workflows
 from warrener_plugins.workflow_testing.models import Command, Files
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
@@ -49,18 +55,27 @@ def get_map_name(name: str) -> str:
     return name.partition("[")[0]
 
 
+class _Wait(NamedTuple):
+    kind: str
+    """`now`, `sleep`, `approve`, `wait` or `state`."""
+    skipped_s: float
+    """How far the workflow's clock is ahead, because it has not really slept."""
+
+
 class Stubs:
     """The stubs of one run, and what has happened to them.
 
     Args:
         given: The stubs as the test has passed them.
         definition: The workflow.
-        functions: The function of each task of a Python workflow.
+        function_names: The names of the tasks that a Python workflow may call.
 
     Attributes:
-        by_name: The stub of each task or map item.
+        by_name: The stub of each task or map item. The calls of a Python workflow are added as it makes them.
         calls: The arguments of the calls, by run ID and task name.
         errors: The exception of the latest call that raised one, by run ID and task name.
+        waits: The calls of `now`, `sleep`, `approve` and so on that `StubCallExecutor` answers, by task name.
+        saved_state: The encoded state that a workflow function has left, if it has used any.
         test_failure: The first failed assertion in a stub. It fails the test, whatever the workflow makes of it.
 
     Raises:
@@ -68,36 +83,61 @@ class Stubs:
     """
 
     def __init__(
-        self, given: Mapping[Any, Any], definition: Mapping[str, Any], functions: Mapping[str, Callable[..., Any]]
+        self, given: Mapping[Any, Any], definition: Mapping[str, Any], function_names: Collection[str]
     ) -> None:
-        self.functions, self._workflow, self._context = functions, definition["workflow"], contextvars.copy_context()
+        self._given, self._workflow, self._context = given, definition["workflow"], contextvars.copy_context()
         self._tasks = {
             prefix + name: task for prefix, body in iter_workflows(definition) for name, task in body["tasks"].items()
         }
         self.calls: dict[tuple[str, str], list[Any]] = defaultdict(list)
         self.errors: dict[tuple[str, str], BaseException] = {}
+        self.waits: dict[str, _Wait] = {}
         self.test_failure: BaseException | None = None
-        self.by_name: dict[str, Any] = {}
-        # A function's stub covers all of its calls, except those that have a stub under their own task name.
-        matches = [(self._list_calls_of(key), key, stub) for key, stub in given.items()]
-        for names, _, stub in matches:
-            self.by_name |= dict.fromkeys(names, stub)
-        for names, key, stub in matches:
-            if not names or key in self._tasks:
+        self.saved_state: Json = None
+        self.is_python, self._skipped_s, self.by_name = has_driver(definition), 0.0, dict[str, Any]()
+        self._known = {*function_names, "now", "approve", "wait", "state"} if self.is_python else {*self._tasks}
+        """The keys that are not misspelled, even if the run has had no use for them."""
+        for key, stub in given.items():
+            if not (self.is_python and isinstance(key, (str, TaskFunction))):
                 self.by_name[self._validate_name(key)] = stub
 
-    def _list_calls_of(self, key: object) -> list[str]:
-        """Return the tasks that call a function, given as such or by its name."""
-        plain = inspect.unwrap(key.function) if isinstance(key, TaskFunction) else None
-        return [
-            name
-            for name, function in self.functions.items()
-            if inspect.unwrap(function) is plain or function.__name__ == key
-        ]
+    def adapt_calls(self, calls: Sequence[dict[str, Any]]) -> None:
+        """Find the stubs for the `NewCall`s of one turn of a workflow function, and adapt their tasks to the test."""
+        skipped_s = self._skipped_s
+        for call in (call for call in calls if call.get("task")):
+            name, task, subject = call["name"], call["task"], call["summary"].partition("(")[0]
+            self._known.update(keys := self._list_keys(call, subject))
+            if keys:
+                self.by_name[name] = self._given[keys[0]]
+            if "wait" not in task:
+                if keys and "call" in task:  # The stub of a worker's function gets its values like any other.
+                    task |= {"kwargs": task.pop("call").get("args", {}), "function": "stub:stub", "gets_upstream": True}
+                call["task"] = self._tasks[name] = adapt_task(task, is_stubbed=bool(keys))
+            elif keys or subject in ("now", "sleep"):
+                with suppress(ValueError):  # The scheduler rejects an invalid duration.
+                    delay_s = parse_duration(task.get("delay", 0)).total_seconds()
+                    self._skipped_s = max(self._skipped_s, skipped_s + delay_s)
+                    self.waits[name], call["task"] = _Wait(subject, skipped_s), convert_to_call({}, None)
+
+    def _list_keys(self, call: Mapping[str, Any], subject: str) -> list[Any]:
+        """Return the keys that match a call, with the most specific first. `subject` is its function's name."""
+        group, function = call["group"] or call["name"], call["task"].get("function", "")
+        parts = re.sub(r"-\d+$", "", group).split(".")  # The first ones name the workflows that have made the call.
+        names = [call["name"], group, *(".".join(parts[n:]) for n in range(len(parts)))]
+        if function or "call" in call["task"]:
+            names += [
+                key
+                for key in self._given
+                if isinstance(key, TaskFunction)
+                and key.__qualname__ == subject
+                and function.partition(":")[0] in (key.__module__, PICKLED_MODULE, "")
+            ]
+            names.append(subject.rpartition(".")[2])
+        return [key for key in names if key in self._given]
 
     def _validate_name(self, key: object) -> str:
         if not isinstance(key, str):
-            raise ValueError(f"stubs: the workflow {self._workflow} calls no task {getattr(key, '__name__', key)}")  # noqa: TRY004
+            raise ValueError(f"stubs: {key!r} is not a task of the workflow {self._workflow}")  # noqa: TRY004
         task = self._tasks.get(name := get_map_name(key))
         if task is None and not any(other.get("generates_tasks") for other in self._tasks.values()):
             raise self._build_unknown_error(name, [*self._tasks])
@@ -110,15 +150,15 @@ class Stubs:
     def _build_unknown_error(self, name: str, known: Sequence[str]) -> ValueError:
         return ValueError(f"stubs: there is no task {name!r}; there are {', '.join(known)}{suggest_name(name, known)}")
 
-    def check_names(self, created: Sequence[str], *, has_succeeded: bool) -> None:
-        """Raise `ValueError` if a stub was meant for a map item or a generated task that the run did not have."""
-        for name in self.by_name.keys() - self._tasks.keys() - {*created} if has_succeeded else ():
+    def check_names(self, created: Sequence[str]) -> None:
+        """Raise `ValueError` if a stub was meant for a call, a map item or a generated task that a run did not have."""
+        for name in {key for key in self._given if isinstance(key, str)} - self._known - {*created}:
             siblings = [other for other in created if get_map_name(other) == get_map_name(name)]
             raise self._build_unknown_error(name, siblings or created)
 
     def is_function(self, name: str) -> bool:
         """Return whether a task or an item, named as for a stub, is a function job."""
-        return "function" in self._tasks.get(get_map_name(name), {})
+        return "function" in (self._tasks.get(name) or self._tasks.get(get_map_name(name), {}))
 
     def get_prefix(self, workflow: str) -> str:
         """Return the prefix that the tasks of a workflow have in the names of stubs."""
@@ -147,8 +187,16 @@ class Stubs:
         self.errors[key] = error
         if isinstance(error, AssertionError) or not isinstance(error, (Exception, SystemExit)):
             self.test_failure = self.test_failure or error
-        assignment.log("stderr", "".join(traceback.format_exception(error)))
-        raise _convert_error(error, is_command=isinstance(arguments, Command))
+        assignment.log("stderr", details := "".join(traceback.format_exception(error)))
+        if isinstance(error, TaskFailedError):
+            raise error
+        message = f"{type(error).__name__}: {error}"
+        if isinstance(arguments, Command):
+            exit_code = error.returncode if isinstance(error, subprocess.CalledProcessError) else 1
+            raise TaskFailedError(FailureCause.EXIT, message, exit_code=exit_code)
+        failure = TaskFailedError(FailureCause.ERROR, message)
+        failure.exception = encode_exception(error, details, assignment.dispatch.pickle_key)
+        raise failure
 
 
 def _run_stub(call: Callable[[], Any], outcome: Future[tuple[Any, BaseException | None]]) -> None:
@@ -157,16 +205,6 @@ def _run_stub(call: Callable[[], Any], outcome: Future[tuple[Any, BaseException 
         outcome.set_result((asyncio.run(value) if inspect.iscoroutine(value) else value, None))
     except BaseException as error:  # noqa: BLE001 - `pytest.fail` raises such an exception
         outcome.set_result((None, error))
-
-
-def _convert_error(error: BaseException, *, is_command: bool) -> TaskFailedError:
-    if isinstance(error, TaskFailedError):
-        return error
-    message = f"{type(error).__name__}: {error}"
-    if not is_command:
-        return TaskFailedError(FailureCause.ERROR, message)
-    exit_code = error.returncode if isinstance(error, subprocess.CalledProcessError) else 1
-    return TaskFailedError(FailureCause.EXIT, message, exit_code=exit_code)
 
 
 def _write_files(value: Any, directory: Path, declared: Sequence[str]) -> Any:
@@ -211,7 +249,19 @@ class StubbingJobExecutor(JobExecutor):
 
     def __init__(self, stubs: Stubs, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._stubs = stubs
+        self._stubs, self._has_replayed = stubs, False
+
+    async def execute(self, assignment: AssignedAttempt) -> Json:
+        output = await super().execute(assignment)
+        if assignment.dispatch.history is None:
+            return output
+        self._stubs.adapt_calls(output.get("calls", ()))
+        if "end" in output and not self._has_replayed:
+            # As after a crash, a new process must repeat the calls of the whole history before the function can end.
+            self._has_replayed, assignment.files = True, None
+            return {"position": 0, "has_run": False, "is_kept": False}
+        self._stubs.saved_state = output.get("end", {}).get("state")
+        return output
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         if self._stubs.find_name(assignment) is None:
@@ -263,16 +313,12 @@ class StubbingJobExecutor(JobExecutor):
         await self._check_out(dispatch, await self._functions.list_support(dispatch, spec, lambda _: None))
         readable = (self._get_inputs_dir(dispatch), self._functions.get_code_dirs(dispatch, spec)["code"])
         store = ValueStore(self._functions.get_values_dir(dispatch), [path / VALUES_DIR for path in readable])
-        function = self._stubs.functions.get(get_map_name(name))
-        arguments = await run_in_thread(
-            lambda: {
-                key: decode_argument(function and inspect.unwrap(function), key, node, Decoder(store, trusts_all=True))
-                for key, node in spec.kwargs.items()
-            }
-        )
+        decode = Decoder(store, trusts_all=True).decode_definition
+        nodes = {key: node for key, node in spec.kwargs.items() if key != FUNCTION_ARGUMENT}
+        arguments = await run_in_thread(lambda: {key: decode(node) for key, node in nodes.items()})
         value = await self._stubs.call(assignment, _locate_paths(arguments, inputs))
         output = await run_in_thread(_write_files, value, directory, spec.outputs)
-        limit = INLINE_BYTES if name == get_map_name(name) else INLINE_ITEM_BYTES
+        limit = INLINE_ITEM_BYTES if name.endswith("]") else INLINE_BYTES
         return await run_in_thread(
             _encode, partial(Encoder(store, pickle_key=dispatch.pickle_key).encode, limit=limit, name="result"), output
         )
@@ -319,8 +365,21 @@ class StubCallExecutor:
         self._stubs = stubs
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
+        if (wait := self._stubs.waits.get(assignment.dispatch.task_name)) is not None:
+            return await self._answer_wait(assignment, wait)
         if self._stubs.find_name(assignment) is None:
             name = self._stubs.get_prefix(assignment.dispatch.workflow) + get_map_name(assignment.dispatch.task_name)
             message = f"a test has no workers for calls and external jobs; pass stubs={{{name!r}: …}}"
             raise TaskFailedError(FailureCause.REJECTED, message)
         return _encode(to_plain_json, await self._stubs.call(assignment, assignment.dispatch.body.get("args", {})))
+
+    async def _answer_wait(self, assignment: AssignedAttempt, wait: _Wait) -> Json:
+        """Return the output that the scheduler gives to a `wait` task."""
+        value = None if self._stubs.find_name(assignment) is None else await self._stubs.call(assignment, {})
+        if wait.kind == "state":
+            encoder = Encoder(ConstantStore(), pickle_key=assignment.dispatch.pickle_key)
+            return {"state": _encode(partial(encoder.encode, limit=2**62), value)}
+        if wait.kind == "approve" and not value:  # `approve` returns False for any failure.
+            raise TaskFailedError(FailureCause.REJECTED, "its stub has not approved")
+        time_s = value.timestamp() if wait.kind == "now" and value is not None else time.time()
+        return {"time": time_s + wait.skipped_s, "awaited": _encode(to_plain_json, value)}
