@@ -21,15 +21,16 @@ import sys
 from functools import update_wrapper
 from importlib import import_module
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 
 from warrener.sdk.futures import Future, Request, find_runner, get_runner
 from warrener.sdk.options import TaskOptions, WorkflowOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
-    from typing import Concatenate, ParamSpec, Unpack
+    from typing import ParamSpec, Unpack
 
+    from warrener.sdk.futures import FutureList
     from warrener.sdk.options import Files
 
     P = ParamSpec("P")
@@ -39,9 +40,16 @@ else:
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
 
 # These flags of code objects are also in `inspect`, which takes longer to import than a short task takes to run.
 _GENERATOR_FLAG, _COROUTINE_FLAG, _ASYNC_GENERATOR_FLAG = 0x20, 0x80, 0x200
+
+
+class _Mappable(Protocol[T_contra, R_co]):
+    """Gives `map` the type of a function's first parameter. Mypy cannot infer that from `Concatenate` in `self`."""
+
+    def submit(self, item: T_contra, /, *args: Any, **kwargs: Any) -> Future[R_co]: ...
 
 
 class DecoratedFunction(Generic[P, R_co]):
@@ -70,7 +78,7 @@ class DecoratedFunction(Generic[P, R_co]):
         """Start a call, and return its future without waiting. Outside a workflow, the call is made at once."""
         return get_runner().submit(self._build_request(args, kwargs))
 
-    def map(self: DecoratedFunction[Concatenate[T, ...], R], items: Iterable[T], /, **kwargs: Any) -> list[R]:
+    def map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> list[R]:
         """Make one call for each item, in parallel, and wait for all of them.
 
         Args:
@@ -83,12 +91,14 @@ class DecoratedFunction(Generic[P, R_co]):
         Raises:
             Exception: That of the first item that has failed, once all items have ended.
         """
-        return get_runner().gather(self.submit_map(items, **kwargs))  # type: ignore[arg-type]
+        return get_runner().gather(cast("Any", self).submit_map(items, **kwargs))
 
-    def submit_map(
-        self: DecoratedFunction[Concatenate[T, ...], R], items: Iterable[T], /, **kwargs: Any
-    ) -> list[Future[R]]:
-        """Start the calls of `map`, and return their futures. A call starts as soon as its own item is ready."""
+    def submit_map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> FutureList[R]:
+        """Start the calls of `map`, and return a list of futures. A call starts as soon as its own item is ready."""
+        futures: FutureList[R] = cast("Any", self)._submit_map(items, kwargs)  # noqa: SLF001
+        return futures
+
+    def _submit_map(self, items: Iterable[Any], kwargs: dict[str, Any]) -> list[Future[Any]]:
         import inspect
 
         parameters = inspect.signature(self.function).parameters.values()
@@ -333,13 +343,13 @@ class Shell:
         inputs: Files | None = None,
         outputs: Files | None = None,
         **values: Any,
-    ) -> list[Future[Any]]:
+    ) -> FutureList[Any]:
         """Start the commands of `map`, and return their futures."""
         if "item" in values:
             raise TypeError("{item} is the current item of the map; choose another name for this value")
         listed = _list_items(items)
         requests = [self._build_request(command, inputs, outputs, {"item": item, **values}) for item in listed]
-        return get_runner().submit_map(requests, listed)
+        return cast("FutureList[Any]", get_runner().submit_map(requests, listed))
 
     def options(self, **options: Unpack[TaskOptions]) -> Shell:
         """Return `shell` with options, as in `shell.options(cpus=4, retries=1)("make -j4")`.

@@ -56,6 +56,12 @@ class Future(_Value, Generic[R_co]):  # type: ignore[misc]
         raise TypeError("a future can be passed only by itself, or in a list, tuple, dictionary or dataclass")
 
 
+if TYPE_CHECKING:
+
+    class FutureList(Sequence[Future[R_co]], _Value):  # type: ignore[misc]
+        """A `list` of futures, which type checkers also accept in place of a list of their values."""
+
+
 class Request(NamedTuple):
     """One call that a workflow function makes.
 

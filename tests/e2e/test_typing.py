@@ -1,0 +1,126 @@
+"""mypy and pyright accept the right uses of tasks and workflows, and reject the wrong ones."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """\
+from pathlib import Path
+from typing import assert_type
+
+from warrener import Future, approve, as_completed, current_run, now, shell, sleep, task, workflow
+
+
+@task
+def add(a: int, b: int = 1) -> int:
+    return a + b
+
+
+@task(retries=2)
+def repeat(text: str, times: int) -> str:
+    return text * times
+
+
+@task
+async def count_to(n: int) -> list[int]:
+    return [*range(n)]
+
+
+@task(timeout="1m")
+async def fetch(url: str) -> bytes:
+    return url.encode()
+
+
+@task
+def total(numbers: list[int]) -> int:
+    return sum(numbers)
+
+
+@workflow
+def add_two(n: int) -> int:
+    return add(add(n))
+
+
+@workflow(schedule="0 2 * * *", defaults={"retries": 1})
+def right(n: int) -> None:
+    assert_type(add(1), int)
+    assert_type(add.options(retries=1, needs=[add.submit(1)])(1, b=2), int)
+    assert_type(add.submit(1), Future[int])
+    assert_type(add.submit(1).result(), int)
+    assert_type(add.map(range(3), b=2), list[int])
+    assert_type(repeat.map(["a"], times=2), list[str])
+    assert_type(add.submit_map([1])[0], Future[int])
+    futures: list[Future[int]] = add.submit_map([1])
+    futures += add.submit_map([2])
+    assert_type([future.result() for future in as_completed(add.submit_map([1]))], list[int])
+    assert_type(count_to(3), list[int])
+    assert_type(fetch("url"), bytes)
+    assert_type(fetch.submit("url").result(), bytes)
+    assert_type(count_to.map([1]), list[list[int]])
+    assert_type(add_two(1), int)
+    assert_type(add_two.options(jobs=1).run(n=1), int)
+    assert_type(add_two.submit(1), Future[int])
+    assert_type(add_two.map([1]), list[int])
+
+    assert_type(add(add.submit(1), b=add_two.submit(1)), int)
+    assert_type(total([add.submit(1), 2]), int)
+    assert_type(total(add.submit_map([1])), int)
+    assert_type(add.map(add.submit_map([1])), list[int])
+    assert_type(add.map(count_to.submit(3)), list[int])
+    shell.map("cat {item}", shell.submit_map("echo > {outputs}", ["a"], outputs="{item}"), inputs=Path("x"))
+    sleep("1h")
+    current_run().state["approved"] = (approve("Publish?"), now().year)
+
+
+@workflow
+def wrong() -> None:
+    add("one")  # wrong
+    add(1, c=2)  # wrong
+    add()  # wrong
+    add(1).upper()  # wrong
+    add.options(retries=1)("one")  # wrong
+    add.submit("one")  # wrong
+    add.submit(1).result().upper()  # wrong
+    add.map(["one"])  # wrong
+    add.map([1])[0].upper()  # wrong
+    add.submit_map(["one"])  # wrong
+    add.submit_map([1])[0].result().upper()  # wrong
+    total(repeat.map(["a"], times=2))  # wrong
+    count_to("three")  # wrong
+    count_to(3).upper()  # wrong
+    fetch.submit(1)  # wrong
+    fetch.map([1])  # wrong
+    add_two("one")  # wrong
+    add_two.run(m=1)  # wrong
+    add_two.submit("one")  # wrong
+    add_two.map(["one"])  # wrong
+    add.options(retries="2")  # wrong
+    task(retry=2)  # wrong
+    workflow(schedule=2)  # wrong
+    sleep([1])  # wrong
+"""
+
+
+@pytest.mark.parametrize(
+    "command", [("mypy", "--strict"), ("pyright", "--pythonpath", sys.executable)], ids=lambda command: command[0]
+)
+def test_checker_reports_exactly_the_wrong_lines(command: tuple[str, ...], tmp_path: Path) -> None:
+    (tmp_path / "program.py").write_text(PROGRAM)
+    env = {"PYTHONPATH": str(Path(__file__).parents[2] / "common"), "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}
+    done = subprocess.run(
+        [sys.executable, "-m", *command, "program.py"], cwd=tmp_path, capture_output=True, text=True, check=False,
+        env=os.environ | env,
+    )  # fmt: skip
+    lines = PROGRAM.splitlines()
+    numbers = sorted({*map(int, re.findall(r"program\.py:(\d+)[:\d -]+error", done.stdout))})
+    assert [lines[n - 1] for n in numbers] == [line for line in lines if line.endswith("# wrong")], (
+        done.stdout + done.stderr
+    )
