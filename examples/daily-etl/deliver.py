@@ -1,18 +1,18 @@
-"""Play the data vendor: write incoming/DAY.csv for each given day. Usage: deliver.py DAY...
+"""Play the data vendor: add the prices up to a day to vendor.db. Usage: deliver.py DAY
 
 The prices are Google's, from August 2004 to 14 October 2008. Matplotlib ships them as sample data.
 """
 
+import sqlite3
 import sys
-from pathlib import Path
+from contextlib import closing
+from datetime import UTC, datetime
 
 from matplotlib.cbook import get_sample_data
 
-prices = {str(row["date"]): row for row in get_sample_data("goog.npz")["price_data"]}
-Path("incoming").mkdir(exist_ok=True)
-for day in sys.argv[1:]:
-    if day not in prices:
-        sys.exit(f"There is no price for {day}. Choose a trading day from {min(prices)} to {max(prices)}.")
-    partial = Path(f"incoming/{day}.part")
-    partial.write_text(f"symbol,close,volume\nGOOG,{prices[day]['close']},{prices[day]['volume']}\n")
-    print("Delivered", partial.replace(f"incoming/{day}.csv"))  # The sensor never sees a half-written file.
+prices, updated_at = get_sample_data("goog.npz")["price_data"], datetime.now(UTC).isoformat()
+rows = [(str(row["date"]), float(row["close"]), int(row["volume"]), updated_at) for row in prices]
+with closing(sqlite3.connect("vendor.db")) as db, db:
+    db.execute("CREATE TABLE IF NOT EXISTS prices (day TEXT PRIMARY KEY, close REAL, volume INTEGER, updated_at TEXT)")
+    db.executemany("INSERT OR IGNORE INTO prices VALUES (?, ?, ?, ?)", [row for row in rows if row[0] <= sys.argv[1]])
+    print(f"Delivered {db.total_changes} prices.")

@@ -1,63 +1,50 @@
-"""Load each trading day's share price into SQLite, and write a report whenever a day has been loaded."""
+"""Copy the new and changed share prices from a vendor's database into DuckDB, and summarize them by month."""
 
-import csv
 import sqlite3
 from contextlib import closing
-from dataclasses import astuple, dataclass
-from datetime import date
+from datetime import datetime
 from pathlib import Path
 
-from warrener import File, task, workflow
+import duckdb
+import pandas as pd
 
-DATABASE = "prices.db"
+from warrener import current_run, now, task, workflow
 
-
-@dataclass
-class Price:
-    symbol: str
-    close: float
-    volume: int
+WAREHOUSE = "warehouse.duckdb"
 
 
-@task(awaits=File("incoming/{day}.csv", every="2s", timeout="6h"))
-def extract(day: date) -> list[Price]:
-    with Path(f"incoming/{day}.csv").open(newline="") as file:
-        return [Price(row["symbol"], float(row["close"]), int(row["volume"])) for row in csv.DictReader(file)]
+@task(retries=2)
+def extract(since: datetime | None, until: datetime) -> pd.DataFrame:
+    query = "SELECT * FROM prices WHERE updated_at > ? AND updated_at <= ?"
+    bounds = [since.isoformat() if since else "", until.isoformat()]
+    with closing(sqlite3.connect("file:vendor.db?mode=ro", uri=True)) as db:
+        return pd.read_sql(query, db, params=bounds, parse_dates=["day", "updated_at"])
 
 
-@task(retries=2, produces="prices/{day}")
-def load(day: date, prices: list[Price]) -> None:
-    # One transaction replaces the whole day, so a retry or a backfill never duplicates a row.
-    with closing(sqlite3.connect(DATABASE)) as db, db:
-        db.execute("CREATE TABLE IF NOT EXISTS prices (day TEXT, symbol TEXT, close REAL, volume INTEGER)")
-        db.execute("DELETE FROM prices WHERE day = ?", [str(day)])
-        db.executemany("INSERT INTO prices VALUES (?, ?, ?, ?)", [(str(day), *astuple(price)) for price in prices])
+@task(retries=2)
+def load(rows: pd.DataFrame) -> None:
+    # A row replaces the one for the same day, so a retry never duplicates it.
+    with duckdb.connect(WAREHOUSE) as db:
+        db.execute("CREATE TABLE IF NOT EXISTS prices (day DATE PRIMARY KEY, close DOUBLE, volume BIGINT)")
+        db.register("delivered", rows)
+        db.execute("INSERT OR REPLACE INTO prices SELECT day, close, volume FROM delivered")
 
 
 @task
-def compare(day: date) -> list[str]:
-    query = """
-        SELECT symbol, close, 100 * (close / previous - 1)
-        FROM (SELECT *, lag(close) OVER (PARTITION BY symbol ORDER BY day) AS previous FROM prices)
-        WHERE day = ?
-    """
-    with closing(sqlite3.connect(DATABASE)) as db:
-        return [
-            f"{day}: {symbol} closed at {close:.2f}" + ("" if change is None else f" ({change:+.1f}%)")
-            for symbol, close, change in db.execute(query, [str(day)])
-        ]
+def write_report() -> None:
+    query = "SELECT strftime(day, '%Y-%m'), count(*), avg(close) FROM prices GROUP BY ALL ORDER BY ALL"
+    with duckdb.connect(WAREHOUSE, read_only=True) as db:
+        lines = [f"{month}: {days} days, mean {mean:.2f}\n" for month, days, mean in db.sql(query).fetchall()]
+    Path("report.txt").write_text("".join(lines))
 
 
-@task(outputs="reports/{day}.txt")
-def write_report(day: date, lines: list[str]) -> None:
-    Path(f"reports/{day}.txt").write_text("".join(f"{line}\n" for line in lines))
-
-
-@workflow(schedule="0 18 * * MON-FRI", zone="America/New_York", logical_date="day")
-def load_prices(day: date) -> None:
-    load(day, extract(day))
-
-
-@workflow(on="prices/{day}", publish="reports/")
-def report_prices(day: date) -> None:
-    write_report(day, compare(day))
+@workflow(schedule="0 18 * * MON-FRI", zone="America/New_York")
+def sync_prices() -> int:
+    state = current_run().state  # It is saved only if the run succeeds.
+    rows = extract(state.get("watermark"), until=now())
+    if rows.empty:
+        return 0
+    load(rows)
+    write_report()
+    state["watermark"] = rows.updated_at.max().to_pydatetime()
+    return len(rows)

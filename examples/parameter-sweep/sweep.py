@@ -1,48 +1,54 @@
-"""Find the temperature at which a two-dimensional magnet loses its magnetization, by simulating the Ising model."""
+"""Tune a classifier of handwritten digits: narrow a grid around its best point until the scores stop differing."""
 
 import numpy as np
+from sklearn.datasets import load_digits
+from sklearn.model_selection import cross_val_score, train_test_split
+from sklearn.pipeline import Pipeline, make_pipeline
+from sklearn.preprocessing import StandardScaler
+from sklearn.svm import SVC
 
 from warrener import task, workflow
 
-CRITICAL_TEMPERATURE = 2 / np.log(1 + np.sqrt(2))
+Data = tuple[np.ndarray, np.ndarray]
+
+
+def split_digits() -> tuple[Data, Data]:
+    images, test_images, labels, test_labels = train_test_split(*load_digits(return_X_y=True), random_state=0)
+    return (images, labels), (test_images, test_labels)
+
+
+def build_model(log_gamma: float) -> Pipeline:
+    return make_pipeline(StandardScaler(), SVC(gamma=10**log_gamma))
 
 
 @task(cache=True)
-def simulate(temperature: float, size: int, steps: int) -> float:
-    """Return the mean magnetization of a square lattice, sampled with the Metropolis algorithm."""
-    random = np.random.default_rng(seed=1)
-    spins = np.ones((size, size))
-    checkerboard = np.indices(spins.shape).sum(axis=0) % 2
-    samples = []
-    for _ in range(steps):
-        for colour in (0, 1):  # Spins of one colour are not neighbours, so they can all be updated at once.
-            neighbours = sum(np.roll(spins, shift, axis) for shift in (-1, 1) for axis in (0, 1))
-            accepted = random.random(spins.shape) < np.exp(-2 * spins * neighbours / temperature)
-            spins[accepted & (checkerboard == colour)] *= -1
-        samples.append(abs(spins.mean()))
-    return float(np.mean(samples[steps // 2 :]))
+def prepare() -> Data:
+    return split_digits()[0]
 
 
-@task(cache=True, outputs="magnetization.png")
-def plot(temperatures: list[float], magnetizations: list[float]) -> dict[float, float]:
-    from matplotlib.figure import Figure  # Every task imports this file, and only this one needs Matplotlib.
-
-    below = np.linspace(min(temperatures), CRITICAL_TEMPERATURE, 500)
-    figure = Figure(layout="constrained")
-    axes = figure.subplots()
-    axes.plot(below, (1 - np.sinh(2 / below) ** -4).clip(0) ** (1 / 8), label="Exact, for an infinite lattice")
-    axes.plot(temperatures, magnetizations, "o", label="Simulated")
-    axes.set(xlabel="Temperature", ylabel="Magnetization")
-    axes.legend()
-    figure.savefig("magnetization.png")
-    return {temperature: round(value, 2) for temperature, value in zip(temperatures, magnetizations, strict=True)}
+@task(cache=True)
+def score(log_gamma: float, data: Data) -> float:
+    return float(cross_val_score(build_model(log_gamma), *data, cv=3).mean())
 
 
-@workflow(publish="magnetization.png")
-def ising(temperatures: tuple[float, ...] = (1.5, 2.0, 2.5, 3.0), size: int = 32, steps: int = 1000):
-    return plot(temperatures, simulate.map(temperatures, size=size, steps=steps))
+@task
+def fit(log_gamma: float, data: Data) -> Pipeline:
+    return build_model(log_gamma).fit(*data)
+
+
+@workflow
+def tune(tolerance: float = 0.02) -> Pipeline:
+    data = prepare.submit()  # Tasks get the value of this future, which the workflow function never loads.
+    best, step = -3.0, 1.0
+    while True:
+        grid = [best + n * step for n in range(-2, 3)]
+        scores = score.map(grid, data=data)
+        best, step = grid[np.argmax(scores)], step / 2
+        print(f"Best of {grid}: {best}, with an accuracy of {max(scores):.3f}")
+        if max(scores) - min(scores) <= tolerance:
+            return fit(best, data)
 
 
 if __name__ == "__main__":
-    for temperature, magnetization in ising.run().items():
-        print(f"T = {temperature}: {magnetization:.2f}")
+    model = tune.run()
+    print(f"Accuracy on unseen digits: {model.score(*split_digits()[1]):.3f}")

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import json
-import math
 import os
 import re
 import shutil
-import sqlite3
 import subprocess
-from ast import literal_eval
-from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import numpy as np
 import pytest
+from matplotlib.cbook import get_sample_data
 
 from tests.support.examples import EXAMPLES, Command, Example, copy_example, read_commands
 
@@ -96,35 +94,34 @@ def test_variant_calling_finds_the_reads_of_a_conda_installation(tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_daily_etl_backfills_waits_for_a_file_and_triggers_reports(tmp_path: Path) -> None:
-    with copy_example("daily-etl", tmp_path) as example, example.serve("warrener up"):
-        example.run("warrener deploy")
+def test_daily_etl_loads_each_row_once_and_keeps_its_watermark_after_a_failure(tmp_path: Path) -> None:
+    with copy_example("daily-etl", tmp_path) as example:
         example.run("python deliver.py")
-        example.run("warrener workflows backfills create")
-        example.poll("cat results/reports/")
-        example.run("warrener workflows backfills create")
-        example.poll("warrener why")
+        example.run("warrener run")
+        example.run("warrener run")
         example.run("python deliver.py")
-        example.poll("cat results/reports/")
-    with closing(sqlite3.connect(example.directory / "prices.db")) as db:
-        assert db.execute("SELECT day, close FROM prices ORDER BY day").fetchall() == [
-            ("2008-10-09", 328.98), ("2008-10-10", 332.0), ("2008-10-13", 381.02), ("2008-10-14", 362.71),
-        ]  # fmt: skip
+        report = example.directory / "report.txt"
+        report.unlink()
+        report.mkdir()
+        with pytest.raises(AssertionError, match="IsADirectoryError"):
+            example.terminal.check_output("run", "etl.py")
+        report.rmdir()
+        example.run("warrener run")
+        example.run("tail")
+        with example.serve("warrener up"):
+            example.run("warrener deploy")
+    with duckdb.connect(example.directory / "warehouse.duckdb") as db:
+        loaded = db.sql("SELECT day, close FROM prices ORDER BY day").fetchall()
+    assert loaded == get_sample_data("goog.npz")["price_data"][["date", "close"]].tolist()
 
 
 @pytest.mark.slow
-def test_parameter_sweep_agrees_with_theory_and_computes_only_new_points(tmp_path: Path) -> None:
+def test_parameter_sweep_converges_and_scores_only_new_points(tmp_path: Path) -> None:
     with copy_example("parameter-sweep", tmp_path) as example:
-        plot = example.directory / "results/magnetization.png"
         example.run("python sweep.py")
-        first_plot = plot.read_bytes()
-        output = example.run("warrener run sweep.py")
-    assert "(4 cached, 2 ran)" in output
-    assert first_plot.startswith(PNG_SIGNATURE)
-    assert plot.read_bytes() != first_plot
-    simulated = literal_eval(output.partition("Returned: ")[2].splitlines()[0])
-    for temperature in (1.5, 2.0, 2.2):
-        assert simulated[temperature] == pytest.approx((1 - math.sinh(2 / temperature) ** -4) ** (1 / 8), abs=0.03)
+        example.run("warrener run sweep.py")
+        ran = {job["name"] for job in list_jobs(example, "last") if not job["cache_hit"]}
+    assert ran - {"workflow"} == {"score-4[1]", "score-4[3]", "fit"}
 
 
 @pytest.mark.slow
