@@ -90,7 +90,7 @@ class ClientAdapter(Adapter):
 
 
 class DecoratorAdapter(ClientAdapter):
-    """Submits `@workflow` functions. Each `@task` is a job that starts Python."""
+    """Submits `@workflow` functions. Each `@task` is a job with a process of its own."""
 
     def __init__(self, client: Client, server_pid: int) -> None:
         super().__init__(client, server_pid)
@@ -105,7 +105,7 @@ class DecoratorAdapter(ClientAdapter):
 
     def run_workflow(self, shape: Shape, size: int) -> list[int]:
         assert shape == "chain"
-        return list(self._client.submit(self._workflows.make_chain(size)).result())
+        return list(self._client.submit(self._workflows.chain, params={"size": size}).result())
 
 
 class CommandAdapter(Adapter):

@@ -13,10 +13,7 @@ def single(value: int) -> int:
     return increment(value)
 
 
-def make_chain(size: int) -> object:
-    @workflow
-    def chain() -> list[int]:
-        value = 0
-        return [value := increment(value) for _ in range(size)]
-
-    return chain
+@workflow
+def chain(size: int) -> list[int]:
+    value = 0
+    return [value := increment(value) for _ in range(size)]
