@@ -12,7 +12,8 @@ _SECTIONS = {
     "Writing workflows": (
         "task", "sdk.options.TaskOptions", "sdk.decorators.TaskFunction",
         "workflow", "sdk.options.WorkflowOptions", "sdk.decorators.WorkflowFunction",
-        "shell", "branch", "File", "Dataset", "progress", "last_progress",
+        "shell", "Future", "as_completed", "now", "sleep", "approve", "wait_for", "current_run",
+        "sdk.futures.CurrentRun", "File", "Dataset", "progress", "last_progress",
     ),
     "Clients": ("Client", "client.sync_client.Run", "RunRequest", "AsyncClient"),
     "Workers": ("Worker",),
@@ -22,8 +23,8 @@ _SECTIONS = {
 _OPTIONS = {
     "AsyncClient": [],  # Its methods are those of `Client`.
     "RunRequest": [":members:", ":undoc-members:", ":exclude-members: model_config"],
-    "sdk.decorators.TaskFunction": [":members: map, options"],
-    "sdk.decorators.WorkflowFunction": [":members: run"],
+    "sdk.decorators.TaskFunction": [":members: submit, map, submit_map, options"],
+    "sdk.decorators.WorkflowFunction": [":members: run, options"],
 }
 
 
@@ -41,7 +42,7 @@ def render() -> str:
 def _iter_directive(name: str) -> Iterator[str]:
     if name == "shell":  # It is an instance, whose class has the documentation.
         yield from (".. py:data:: warrener.shell", "", "   The instance of `Shell` that workflows use.", "")
-        yield from (".. autoclass:: warrener.sdk.decorators.Shell()", "   :members: __call__, map, options")
+        yield from (".. autoclass:: warrener.sdk.decorators.Shell()", "   :members: __call__, submit, map, submit_map, options")
     elif name.endswith("Error"):
         yield from (f".. autoexception:: warrener.{name}", "   :show-inheritance:")
     elif inspect.isfunction(getattr(warrener, name, None)):
