@@ -287,6 +287,9 @@ class RunProgressView(ResponseModel):
     total: Int64 = Field(description="The number known so far. A map counts as one task until it has its items.")
     failed: Int64 = Field(default=0, description="The number that failed or expired, even if that was tolerated.")
     running: Int64 = 0
+    handled: Int64 = Field(
+        default=0, description="The failed calls of a workflow function that have not failed the run. Not in `failed`."
+    )
 
 
 class RunView(ResponseModel):

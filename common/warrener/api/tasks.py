@@ -77,6 +77,15 @@ class TaskView(ResponseModel):
     state: TaskState
     priority: Int64
     slots: Int64 = 1
+    is_driver: bool = Field(
+        default=False, description="Whether it executes the function of a Python workflow. It has a single attempt."
+    )
+    is_call: bool = Field(default=False, description="Whether the function of a Python workflow has added it.")
+    is_counted: bool = Field(
+        default=True,
+        description="False for a workflow function and for its reads of the time and the state. "
+        "Counts, graphs and pages of tasks leave these out.",
+    )
     project: LongString = DEFAULT_PROJECT
     attempt: Int64 = Field(
         default=0, description="The number of the latest attempt, starting at 1. It is 0 before the first attempt."
@@ -95,8 +104,8 @@ class TaskView(ResponseModel):
     cause: LongString | None = None
     wait_type: LongString | None = Field(
         default=None,
-        description="What a deferred task is waiting for: `awaits`, `approval`, `cache`, `temporary`, `callback` or "
-        "`driver`. It is null if the task is waiting for its map items or its child run.",
+        description="What a deferred task is waiting for: `awaits`, `approval`, `cache`, `files`, `callback`, "
+        "`calls` or `driver`. It is null if the task is waiting for its map items or its child run.",
     )
     message: LongString | None = None
     cache_hit: bool = Field(default=False, description="Whether the task succeeded with a cached result.")

@@ -8,7 +8,6 @@ import linecache
 import sys
 from collections.abc import Mapping
 from contextlib import chdir
-from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -16,8 +15,7 @@ from typing import Any
 from warrener.client.embedded import is_target_remote
 from warrener.client.python_definitions import DefinitionBuilder
 from warrener.client.results import load_run_result
-from warrener.client.run_progress import OutputLine, ProgressPrinter, RunProgress
-from warrener.client.run_summary import OMITTED_FRAMES, RunSummary
+from warrener.client.run_progress import ProgressPrinter, RunProgress
 from warrener.client.runner import run_to_end
 from warrener.client.ui_links import is_private_terminal
 from warrener.client.user_code import format_line, locate_caller
@@ -41,18 +39,13 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
         options.pop("in_process", None)
         is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
         loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote)
-        printer, printed = ProgressPrinter(), set[OutputLine]()
-
-        def show(progress: RunProgress) -> None:
-            printed.update(progress.output)
-            printer(progress)
-
+        show = ProgressPrinter()
         with run_to_end(loaded, on_progress=show, link_stream=sys.stderr, check=False, **options) as finished:
             # The link stops working with an embedded server. Outside a terminal, it came with this command already.
             if finished.ui_hint and is_private_terminal(sys.stderr):
                 show(RunProgress(notices=[finished.ui_hint]))
             if not finished.summary.has_succeeded:
-                raise _build_error(finished.summary, printed)
+                raise finished.summary.build_error()
             return load_run_result(finished.client, finished.id)
     except (InvalidWorkflowError, TaskFailedError) as error:
         raise error.with_traceback(None) from None  # The message says where the problem is in the user's code.
@@ -62,16 +55,6 @@ def run_in_process(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], 
     """Call a workflow and all of its tasks in this process, in the workflow's directory. It starts without a state."""
     with chdir(DefinitionBuilder(workflow).directory):
         return DirectRunner().call(Request("workflow", workflow, {}, args, dict(kwargs)))
-
-
-def _build_error(summary: RunSummary, printed: set[OutputLine]) -> TaskFailedError:
-    """Return the error for an unsuccessful run. It repeats the end of the log only if some of that was not printed."""
-    failure = summary.failure
-    if failure is not None and all(
-        line == OMITTED_FRAMES or OutputLine(failure.label, line) in printed for line in failure.log_tail
-    ):
-        summary = replace(summary, failure=replace(failure, log_tail=()))
-    return summary.build_error()
 
 
 def _bind(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import re
 import shlex
 import sys
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -20,15 +20,15 @@ from itertools import islice
 from typing import Literal, NamedTuple, TextIO, TypeVar
 
 from warrener.api.runs import RunDetailView
-from warrener.api.tasks import TaskView
+from warrener.api.tasks import MapItemsView, TaskView
 from warrener.client.map_progress import format_map_progress, get_active_state
 from warrener.client.sync_client import Client
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, is_environment_task
-from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, TaskState
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, get_function_name, get_map_name, is_environment_task
+from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, DeferredWaitType, TaskState
 
 T = TypeVar("T")
 
@@ -39,6 +39,8 @@ MAX_OUTPUT_ITEMS, MAX_OUTPUT_TASKS = 10, 100
 MAX_TASK_LINES, MAX_RUN_LINES = 200, 1_000
 """The number of output lines that are shown for one attempt, and for the whole run."""
 MAX_LINE_CHARS = 1_000
+MAX_REPEATED_CALLS = 10
+"""The number of calls of one function that get their own lines in plain output."""
 STREAMS: tuple[Literal["stdout"], Literal["stderr"]] = ("stdout", "stderr")
 
 _POLL_S = 1.0
@@ -95,13 +97,45 @@ ProgressCallback = Callable[[RunProgress], None]
 
 
 def is_internal(task: TaskView) -> bool:
-    """Return whether Warrener added a task to the workflow, to list the items of a map or to publish results."""
-    return task.name.endswith("[]") or task.name == PUBLISH_TASK_NAME
+    """Return whether Warrener added a task, to list the items of a map, to publish results or to run a function."""
+    return task.name.endswith("[]") or task.name == PUBLISH_TASK_NAME or not task.is_counted
+
+
+def list_own_tasks(run: RunDetailView) -> list[TaskView]:
+    """Return the tasks, maps and calls that the user wrote, in the order of the definition."""
+    own = (task for task in run.tasks if (task.is_call or "[" not in task.name) and not is_internal(task))
+    return sorted(own, key=lambda task: task.n)
 
 
 def list_top_level_tasks(run: RunDetailView) -> list[TaskView]:
-    """Return the tasks and maps that the user wrote, in the order of the definition."""
-    return sorted((task for task in run.tasks if "[" not in task.name and not is_internal(task)), key=lambda t: t.n)
+    """Like `list_own_tasks`, but the calls of a workflow function's map are one entry if the run lists them all."""
+    tasks, maps = list_own_tasks(run), defaultdict[str, list[TaskView]](list)
+    if run.omitted:
+        return tasks
+    for task in (task for task in tasks if "[" in task.name):
+        maps[get_map_name(task.name)].append(task)
+    # A map can still grow while it is the function's latest call, or while an earlier call has not ended.
+    open_n = min((task.n for task in tasks if task.state not in FINAL_TASK_STATES), default=tasks[-1].n if tasks else 0)
+    combined = (
+        _combine_calls(name, calls, has_ended=run.is_finished or calls[-1].n < open_n) for name, calls in maps.items()
+    )
+    return sorted([*(task for task in tasks if "[" not in task.name), *combined], key=lambda task: task.n)
+
+
+def _combine_calls(name: str, calls: Sequence[TaskView], *, has_ended: bool) -> TaskView:
+    """Return the view that a map with these items would have."""
+    counts = Counter[str](call.state for call in calls)
+    items = MapItemsView(
+        size=len(calls),
+        counts=counts,
+        cached=sum(call.cache_hit for call in calls),
+        started_at=min((call.started_at for call in calls if call.started_at), default=None),
+    )
+    state = next((call.state for call in calls if call.state is not TaskState.SUCCEEDED), TaskState.SUCCEEDED)
+    finished_at = max((call.finished_at for call in calls if call.finished_at), default=None)
+    fields = {"state": state, "finished_at": finished_at} if has_ended else {"state": TaskState.DEFERRED}
+    blank = dict.fromkeys(("finished_at", "message", "wait_type", "cache_miss"))
+    return calls[0].model_copy(update={**blank, **fields, "name": name, "items": items})
 
 
 def count_progress(run: RunDetailView) -> tuple[int, int]:
@@ -109,7 +143,7 @@ def count_progress(run: RunDetailView) -> tuple[int, int]:
     if run.omitted:
         return sum(run.counts.get(state, 0) for state in FINAL_TASK_STATES), sum(run.counts.values())
     done = total = 0
-    for task in list_top_level_tasks(run):
+    for task in list_own_tasks(run):
         size = task.items.size if task.items else 1
         ended = sum(task.items.counts.get(state, 0) for state in FINAL_TASK_STATES) if task.items else 0
         done, total = done + (size if task.state in FINAL_TASK_STATES else ended), total + size
@@ -279,6 +313,7 @@ class _OutputReader:
         self._attempts: dict[tuple[str, str, int], _AttemptOutput] = {}
         self._finished: set[tuple[str, str]] = set()
         """The maps and child runs that have nothing more to read, as pairs of a run ID and a map's name or ""."""
+        self._shown_calls = defaultdict[str, set[str]](set)
         self._line_count = 0
         self._lines: list[OutputLine] = []
         self._notices: list[str] = []
@@ -300,8 +335,12 @@ class _OutputReader:
                     break
 
     def _find_attempts(self, run: RunDetailView, prefix: str) -> None:
-        for task in list_top_level_tasks(run):
-            if task.items is None:
+        for driver in (task for task in run.tasks if task.is_driver):
+            self._add_task(run.id, driver, prefix)
+        for task in list_own_tasks(run):
+            if task.is_call:
+                self._add_call(run.id, task, prefix)
+            elif task.items is None:
                 self._add_task(run.id, task, prefix)
             elif (run.id, task.name) not in self._finished and self._can_show_more(run.id):
                 items = self._client.list_tasks(run.id, group=task.name, limit=MAX_OUTPUT_ITEMS).tasks
@@ -312,6 +351,17 @@ class _OutputReader:
                     self._finished.add((run.id, task.name))
             if task.items is not None and task.items.size > MAX_OUTPUT_ITEMS:
                 self._report_hidden_items(run.id, task, prefix)
+
+    def _add_call(self, run: str, task: TaskView, prefix: str) -> None:
+        function = prefix + get_function_name(task.name)
+        if task.name in (shown := self._shown_calls[function]) or len(shown) < MAX_OUTPUT_ITEMS:
+            shown.add(task.name)
+            self._add_task(run, task, prefix)
+        elif any(entry.line_count and entry.task in shown for entry in self._attempts.values()):
+            self._report(
+                f"Only the output of {MAX_OUTPUT_ITEMS} calls of {function} is shown. "
+                f"For another call: warrener logs {run} TASK"
+            )
 
     def _report_hidden_items(self, run: str, task: TaskView, prefix: str) -> None:
         if any(
@@ -334,7 +384,7 @@ class _OutputReader:
                     self._finished.add((child.id, ""))
             return
         # A task that waits for a retry has printed something, too.
-        has_run = task.started_at is not None or task.tries > 0
+        has_run = task.started_at is not None or task.tries > 0 or task.is_driver
         key = (run, task.name, task.attempt)
         if has_run and key not in self._attempts and self._can_show_more(run):
             self._attempts[key] = _AttemptOutput(run, task.name, prefix + task.name, task.attempt)
@@ -386,7 +436,7 @@ def _is_blocked(task: TaskView) -> bool:
         return not task.items.counts.get(TaskState.RUNNING)
     if task.state is TaskState.RUNNING:
         return task.progress is not None and task.progress.is_waiting
-    return task.state in (*_UNSTARTED_STATES, TaskState.DEFERRED)
+    return task.state in (*_UNSTARTED_STATES, TaskState.DEFERRED) and task.wait_type != DeferredWaitType.CALLS
 
 
 def _get_target_reason(task: TaskView | None) -> str:
@@ -400,7 +450,7 @@ def _identify_wait(task: TaskView | None) -> object:
     """Return a value that changes when a blocked task or map makes progress, even if it is then blocked again."""
     if task is None:
         return None
-    due_at = task.due_at if task.state is TaskState.WAITING else None
+    due_at = task.due_at if task.state is TaskState.WAITING and task.is_counted else None  # A lock is polled.
     return (
         task.name,
         task.state,
@@ -440,7 +490,11 @@ class _WaitExplainer:
             blocked = {"": None}
         previous, self._waits = self._waits, {name: _identify_wait(task) for name, task in blocked.items()}
         same = {name for name, wait in self._waits.items() if name in previous and previous[name] == wait}
-        self._due_s = {name: self._due_s[name] if name in same else now_s + _EXPLAIN_AFTER_S for name in blocked}
+        questions = {task.name for task in run.tasks if task.is_call and task.wait_type == DeferredWaitType.APPROVAL}
+        self._due_s = {
+            name: self._due_s[name] if name in same else now_s + _EXPLAIN_AFTER_S * (name not in questions)
+            for name in blocked
+        }
         self._blocked_parts = {name: wait for name, wait in self._blocked_parts.items() if name in same}
         reasons = {name: reason for name, reason in self.reasons.items() if name in same}
         stuck = self.stuck & same
@@ -509,6 +563,8 @@ class ProgressPrinter:
         self._states: dict[str, str] = {}
         self._counts: dict[str, tuple[str, float]] = {}
         self._explained: set[tuple[str, int, str]] = set()
+        self._shown_calls = defaultdict[str, set[str]](set)
+        self._has_hidden_calls = False
         self._problem = ""
 
     def __call__(self, progress: RunProgress) -> None:
@@ -522,19 +578,21 @@ class ProgressPrinter:
         tasks = list_top_level_tasks(run) if run is not None and self._show_tasks else []
         output: dict[str, list[str]] = defaultdict(list)
         for line in progress.output:
-            output[line.task.partition("/")[0].partition("[")[0]].append(f"{line.task} | {line.text}")
+            output[get_map_name(line.task.partition("/")[0])].append(f"{line.task} | {line.text}")
+        drivers = [task.name for task in run.tasks if task.is_driver] if run is not None else []
         # Several tasks may have run since the previous update, so each task's output goes between its own lines.
         for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):
             if _is_routine_build(task) and task.name not in output and task.name not in self._states:
                 continue
             has_ended = task.state in FINAL_TASK_STATES
-            yield from output.pop(task.name, ()) if has_ended else ()
-            yield from self._describe_task(run, task) if run is not None else ()
+            # A workflow function prints after the calls for which it has waited, and before the next ones.
+            yield from output.pop(task.name, ()) if has_ended else output.pop(drivers[0], ()) if drivers else ()
+            yield from self._describe_task(run, task) if run is not None and self._is_shown(run, task) else ()
         for lines in output.values():
             yield from lines
         yield from progress.notices
         if run is not None:
-            if run.omitted and self._show_tasks:
+            if (run.omitted or self._has_hidden_calls) and self._show_tasks:
                 yield from self._repeat_counts("", "{:,} of {:,} tasks have ended".format(*count_progress(run)))
             waits = {name: why for name, why in progress.waits.items() if self._show_waits or name in progress.stuck}
             yield from self._describe_waits(run, waits, progress.stuck)
@@ -542,6 +600,16 @@ class ProgressPrinter:
             yield progress.problem
         if run is not None or progress.problem:
             self._problem = progress.problem
+
+    def _is_shown(self, run: RunDetailView, task: TaskView) -> bool:
+        """Return whether a task gets its own lines. Most calls of a long loop or a large map are only counted."""
+        if not task.is_call:
+            return True
+        shown = self._shown_calls[get_function_name(task.name)]
+        if len(shown) < MAX_REPEATED_CALLS and not (run.omitted and "[" in task.name):
+            shown.add(task.name)
+        self._has_hidden_calls |= task.name not in shown
+        return task.name in shown
 
     def _describe_task(self, run: RunDetailView, task: TaskView) -> Iterator[str]:
         state, has_ended = get_display_state(task), task.state in FINAL_TASK_STATES
@@ -574,6 +642,7 @@ class ProgressPrinter:
             key = (name, task.attempt if task else 0, _get_target_reason(task))
             if name in stuck:  # A person has to act, and the cause may become known only later.
                 key = (*key[:2], re.sub(r"\([^()]*\)|(?<!\S)[^\s\d]*\d\S*", "", reason))
-            if key not in self._explained and (name in stuck or not (is_busy and is_queued)):
+            is_repeated = task is not None and task.wait_type is None and not self._is_shown(run, task)
+            if key not in self._explained and (name in stuck or not (is_repeated or (is_busy and is_queued))):
                 self._explained.add(key)
                 yield f"{name or f'Run {run.id}'} is waiting: {reason}"

@@ -16,14 +16,14 @@ from warrener.client.run_progress import (
     clean_output_line,
     format_logs_command,
     format_run_time,
-    list_top_level_tasks,
+    list_own_tasks,
     read_log_tail,
 )
 from warrener.client.sync_client import Client
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, is_environment_task
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, is_environment_task
 from warrener.core.task_states import TaskState
 
 LOG_TAIL_LINES = 20
@@ -41,7 +41,7 @@ _COUNT_LABELS = {
     TaskState.CANCELLED: "cancelled",
     TaskState.SKIPPED: "skipped",
 }
-_COUNT_ORDER = ("ran", "cached", "failed", "cancelled", "skipped", "not started")
+_COUNT_ORDER = ("ran", "cached", "failed", "cancelled", "skipped", "not started", "handled")
 
 
 @dataclass(frozen=True)
@@ -56,6 +56,7 @@ class TaskFailure:
         log_tail: The last lines of its log, or the rest of its error message if it printed nothing.
         has_log: Whether the task printed anything.
         partial_output_location: The directory with the files that it wrote and its host, or an empty string.
+        caller: For a call of a workflow function, the line at which that has got the exception, if it is known.
     """
 
     run: str
@@ -65,13 +66,16 @@ class TaskFailure:
     log_tail: Sequence[str]
     has_log: bool
     partial_output_location: str = ""
+    caller: str = ""
 
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
-        lines = [f"Task {self.label} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
+        subject = "The workflow function" if self.task.is_driver else f"Task {self.label}"
+        lines = [f"{subject} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
         lines += [f"Job: {clean_output_line(format_job(self.task))}"] if self.task.job_id else []
         lines += [f"Files that it wrote: {self.partial_output_location}"] if self.partial_output_location else []
+        lines += [f"Called at: {self.caller}"] if self.caller else []
         hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
         return [*lines, hint] if self.has_log and with_commands else lines
 
@@ -83,7 +87,8 @@ class RunSummary:
     Attributes:
         run: The run with all of its tasks. Of a map's items, only the failed ones are included.
         counts: The number of tasks and map items that `ran`, were `cached`, `failed`, were `cancelled` or `skipped`,
-            or were `not started`. The tasks of child runs are included, and those that Warrener added are not.
+            or were `not started`. The tasks of child runs are included, and those that Warrener added are not. The
+            key `handled` exists only if some calls have failed without failing their workflow function.
         published: The absolute paths or URLs of the files that the run published.
         failure: The first failure, if the run failed because of a task.
         warnings: The warnings of tasks that succeeded, each after the name of its task. Of a map, the first thousand
@@ -109,7 +114,9 @@ class RunSummary:
         run = self.run
         verb = {"succeeded": "succeeded in", "failed": "failed after"}.get(run.state, "was cancelled after")
         counts = ", ".join(
-            f"{number:,} {label}" for label, number in self.counts.items() if number or label in ("ran", "cached")
+            f"{number:,} {label}" if label != "handled" else f"{number:,} failure{'s' * (number > 1)} handled"
+            for label, number in self.counts.items()
+            if number or label in ("ran", "cached")
         )
         return f"Run {run.id} {verb} {format_run_time(run)}: {counts}."
 
@@ -139,7 +146,7 @@ def summarize_run(
     paths = [] if published is None else [published.directory] if published.omitted else published.paths
     return RunSummary(
         detail,
-        {label: counts[label] for label in _COUNT_ORDER},
+        {label: counts[label] for label in _COUNT_ORDER if label != "handled" or counts[label]},
         paths,
         failure,
         warnings=[*_group_warnings(noted), *map(clean_output_line, published.warnings if published else ())],
@@ -163,7 +170,7 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
     """Count a run's tasks, and append those that succeeded with a warning to `noted`."""
     counts = Counter[str]()
     noted[:0] = (task for task in run.tasks if task.name == PUBLISH_TASK_NAME and task.has_note)
-    for task in list_top_level_tasks(run):
+    for task in list_own_tasks(run):
         if is_environment_task(task.name):
             continue
         if task.items is None:
@@ -189,6 +196,8 @@ def _count_task(client: Client, task: TaskView, noted: list[TaskView]) -> Counte
         noted.append(task)
     if task.child_run is not None and not task.cache_hit:
         return _count_tasks(client, client.get_status(task.child_run), noted)
+    if task.is_call and task.excused:  # An approval that was not given is an answer, and not a failure.
+        return Counter([] if task.kind == TaskKind.WAIT else ["handled"])
     if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit or task.cache_miss):
         return Counter()  # There was nothing to run, as for a switch or a map without items.
     return Counter(["cached" if task.cache_hit else _COUNT_LABELS.get(task.state, "not started")])
@@ -213,6 +222,8 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
     first, *others = message.strip().split("\n")
     reason, details = shorten_reason(first), [*map(clean_output_line, others)]
     tail = read_log_tail(client, failure.run, task, _MAX_TRACEBACK_LINES)
+    driver_error = next((one.message for one in run.tasks if one.is_driver and task.is_call), None)
+    caller = re.match(r"(\S+:\d+): ", driver_error or "")
     return TaskFailure(
         failure.run,
         task,
@@ -221,6 +232,7 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
         shorten_log(tail or details),
         has_log=bool(tail),
         partial_output_location=clean_output_line(format_partial_output(task)),
+        caller=clean_output_line(caller[1]) if caller else "",
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from enum import StrEnum
 
@@ -64,3 +65,13 @@ GENERATED_TASK_PREFIX = "warrener."
 def is_environment_task(name: str) -> bool:
     """Return whether a task was added to build the software of jobs."""
     return name.startswith(GENERATED_TASK_PREFIX) and name != PUBLISH_TASK_NAME
+
+
+def get_map_name(call: str) -> str:
+    """Return the name that a workflow function's call shares with the other items of its map: `fit` for `fit[7]`."""
+    return re.sub(r"\[[^\]]*\]", "", call)
+
+
+def get_function_name(call: str) -> str:
+    """Return a call's name without what tells the calls of one function apart: `fit` for `fit-2[7]`."""
+    return re.sub(r"-\d+(?=$|\.)", "", get_map_name(call))

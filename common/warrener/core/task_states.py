@@ -73,6 +73,7 @@ class TaskFlag(IntFlag):
     TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
     IRREPRODUCIBLE = 1024  # Its missing outputs were created again with other contents, so it must be rerun.
     HELPER = 2048  # The task only works on the files or the environment of its parent, or of a batch of tasks.
+    UNCOUNTED = 4096  # The task executes a workflow function, or only gives it the time or its state.
 
 
 class DeferredWaitType(StrEnum):

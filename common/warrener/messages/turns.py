@@ -62,8 +62,6 @@ class NewCall(MessageModel):
     task: dict[str, Json] | None = None
     """Its fields, as in a workflow file."""
     problem: _Text = ""
-    group: _CallName = ""
-    """The name of its map."""
     needs: list[Count] = Field(default=[], max_length=1_000)
     """The tasks that it follows. They have ended, so the edges only serve to draw the graph."""
     after: list[_CallName] = Field(default=[], max_length=1_000)

@@ -325,7 +325,7 @@ class Driver:
                 me.follows_new_work |= call.follows_new_work
                 pending += call.coroutine.awaited_files if call.coroutine else filter(_has_ended, call.needs)
         me.awaited_files += (call for call in seen if call.source)
-        for call in calls[-1:]:
+        for call in (call for call in calls[-1:] if call.fields.keys() != {"wait"}):  # The graph omits the clock.
             me.last = call.coroutine.last if call.coroutine else me.last if call.n is None else call
         if not self.is_replaying:
             self._values.refresh([(call.source, call.outputs) for call in seen if call.source and call.outputs])
@@ -721,7 +721,6 @@ class Driver:
         shown = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
         return described | {
             "task": task,
-            "group": call.group,
             "needs": [*{need.n for need in (*shown, call.previous) if need and need.n is not None}][:_MAX_EDGES],
             "after": [need.name for need in call.after if need.kind != "workflow" and need.outputs is None][
                 :_MAX_EDGES

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import bindparam, func, select, true
 
 from warrener.broker.base import Message
+from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import TaskRef
 from warrener.db.queries.base import BaseQueries, build_text_parameter, select_fields
 from warrener.db.rows.logs_and_messages import DeadLetterReasonCount, DeadLetterRow, LogChunkRow, StaleReportRow
@@ -26,6 +27,17 @@ _LOG_SIZES = select(
     )
 )
 """This query is built only once, because it runs ten times a second for each log that someone follows."""
+_TOTAL_LOG_SIZES = select(
+    *(
+        select(logs.c.start + func.length(logs.c.text))
+        .where(logs.c.run == bindparam("run"), logs.c.n == bindparam("n"), logs.c.attempt <= bindparam("attempt"))
+        .where(logs.c.stream.concat("") == stream)  # With a plain comparison, the database would sort all chunks.
+        .order_by(logs.c.attempt.desc(), logs.c.stream.desc(), logs.c.start.desc())
+        .limit(1)
+        .scalar_subquery()
+        for stream in _STREAMS
+    )
+)
 
 
 class InboxOutboxQueries(BaseQueries):
@@ -51,11 +63,16 @@ class InboxOutboxQueries(BaseQueries):
 class LogAndDeadLetterQueries(BaseQueries):
     """Queries for logs, stale reports and dead letters."""
 
-    def list_log_chunks(self, ref: TaskRef, attempt: int, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
-        """Return the chunks that extend beyond the offset `start`, in order. Chunks may overlap."""
+    def list_log_chunks(
+        self, ref: TaskRef, attempt: int | None, stream: str, start: int, limit: int
+    ) -> Sequence[LogChunkRow]:
+        """Return the chunks that extend beyond the offset `start`, in order. Chunks may overlap.
+
+        `attempt` is None for the log of a workflow function, whose offsets continue from one attempt to the next.
+        """
         query = (
             select(logs)
-            .where(logs.c.run == ref.run, logs.c.n == ref.n, logs.c.attempt == attempt)
+            .where(logs.c.run == ref.run, logs.c.n == ref.n, true() if attempt is None else logs.c.attempt == attempt)
             .where(logs.c.stream == stream, logs.c.start > start - MAX_LOG_CHUNK_CHARS)  # Uses the index.
             .where(logs.c.start + func.length(logs.c.text) > start)
             .order_by(logs.c.start)
@@ -66,6 +83,11 @@ class LogAndDeadLetterQueries(BaseQueries):
     def get_log_sizes(self, ref: TaskRef, attempt: int) -> dict[str, int]:
         """Return the offset at which the last chunk of each stream ends, or 0 if the stream has none."""
         row = self._connection.execute(_LOG_SIZES, {"run": ref.run, "n": ref.n, "attempt": attempt}).one()
+        return {stream: size or 0 for stream, size in zip(_STREAMS, row, strict=True)}
+
+    def get_total_log_sizes(self, ref: TaskRef, last_attempt: int = MAX_INT32) -> dict[str, int]:
+        """Like `get_log_sizes`, for the log of a workflow function up to one of its attempts."""
+        row = self._connection.execute(_TOTAL_LOG_SIZES, {"run": ref.run, "n": ref.n, "attempt": last_attempt}).one()
         return {stream: size or 0 for stream, size in zip(_STREAMS, row, strict=True)}
 
     def list_stale_reports(self, ref: TaskRef) -> Sequence[StaleReportRow]:

@@ -19,6 +19,7 @@ IS_REPLACED = (
 IS_FILE_REQUEST = and_(tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) != 0, tasks.c.name.endswith("[]"))
 """`TaskRow.is_file_request` in SQL."""
 IS_CACHE_HIT = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
+IS_COUNTED = tasks.c.flags.bitwise_and(int(TaskFlag.UNCOUNTED)) == 0
 VISIBLE_STATE = literal_column(
     f"CASE WHEN tasks.wait_type = '{DeferredWaitType.CACHE}' THEN '{TaskState.WAITING}' ELSE tasks.state END",
     Text,

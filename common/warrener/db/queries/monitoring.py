@@ -52,7 +52,7 @@ from warrener.db.queries.base import (
     select_fields,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_COUNTED, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
 from warrener.db.queries.tasks import HAS_FAILED, STARTED_AT
 from warrener.db.rows.monitoring import (
     NO_RUN_END,
@@ -103,6 +103,8 @@ MAX_COUNTED_TASKS = 300
 _MESSAGE_END_CHARS = 600
 _IS_MAP = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).correlate(tasks)
 _IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
+_HAS_FAILED_STATE = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
+_IS_HANDLED = and_(_HAS_FAILED_STATE, tasks.c.excused.is_(True), tasks.c.policy.contains('"is_call":true'))
 _HAS_STARTED_CHILD = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~IS_CACHE_HIT)
 _REPEATED_RUN_FIELDS = ("workflow", "logical_time", "project", "params", "finished_at")
 _SELECT_LATER_SUCCESS = (
@@ -283,13 +285,18 @@ class MonitoringQueries(BaseQueries):
         if not ids:
             return {}
         execute, in_runs = self._connection.execute, self._is_in(tasks.c.run, ids)
-        by_state = select(tasks.c.run, tasks.c.state, func.count()).group_by(tasks.c.run, tasks.c.state)
-        states = defaultdict[RunId, Counter[str]](Counter)
-        for run, state, number in execute(by_state.where(in_runs, IS_UNSUCCESSFUL, ~IS_FILE_REQUEST)):
+        by_state = select(tasks.c.run, tasks.c.state, func.count(), func.count(case((_IS_HANDLED, 1))))
+        by_state = by_state.where(in_runs, IS_UNSUCCESSFUL, ~IS_FILE_REQUEST, IS_COUNTED)
+        states, handled = defaultdict[RunId, Counter[str]](Counter), Counter[RunId]()
+        for run, state, number, handled_number in execute(by_state.group_by(tasks.c.run, tasks.c.state)):
             states[run][state] = number
+            handled[run] += handled_number
         totals, shard_numbers = {}, set()
+        is_open_driver = tasks.c.run == runs.c.id, tasks.c.n == 0, ~IS_COUNTED, tasks.c.finished_at.is_(None)
+        open_drivers = select(func.count()).select_from(tasks).where(*is_open_driver)
         visible = runs.c.tasks - func.coalesce(runs.c.hidden_tasks, 0)
-        query = select(runs.c.id, runs.c.shard, visible, runs.c.unfinished).where(self._is_in(runs.c.id, ids))
+        query = select(runs.c.id, runs.c.shard, visible, runs.c.unfinished - open_drivers.scalar_subquery())
+        query = query.where(self._is_in(runs.c.id, ids))
         for run, shard, total, unfinished in execute(query):
             states[run][TaskState.SUCCEEDED] = total - unfinished - states[run].total()
             totals[run] = total
@@ -301,13 +308,14 @@ class MonitoringQueries(BaseQueries):
             states[run][state] -= 1
             totals[run] -= 1
         in_flight = select(tasks.c.run).where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shard_numbers)), _IS_RUNNING)
-        running = Counter(self._connection.scalars(in_flight.where(~IS_FILE_REQUEST)))
+        running = Counter(self._connection.scalars(in_flight.where(~IS_FILE_REQUEST, IS_COUNTED)))
         return {
             run: RunProgressCounts(
                 max(0, states[run][TaskState.SUCCEEDED]),
                 total,
-                sum(states[run][state] for state in COUNTS_AS_FAILED),
+                sum(states[run][state] for state in COUNTS_AS_FAILED) - handled[run],
                 running[run],
+                handled[run],
             )
             for run, total in totals.items()
         }
@@ -608,12 +616,12 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT)
     has_child = exists().where(_HAS_STARTED_CHILD).correlate(tasks)
     is_counted = and_(or_(is_top_level, is_item), ~is_empty, or_(tasks.c.kind != TaskKind.WORKFLOW, ~has_child))
-    succeeded, failed, running = (
-        func.count(case((condition, 1)))
-        for condition in (has_succeeded, tasks.c.state.in_(sorted(COUNTS_AS_FAILED)), _IS_RUNNING)
+    succeeded, failed, running, handled = (
+        func.count(case((condition, 1))) for condition in (has_succeeded, _HAS_FAILED_STATE, _IS_RUNNING, _IS_HANDLED)
     )
     in_runs, bound = build_in_condition(tasks, dialect, ("run",))
-    query = select(tasks.c.run, succeeded, func.count(), failed, running).where(in_runs, is_counted)
+    query = select(tasks.c.run, succeeded, func.count(), failed - handled, running, handled)
+    query = query.where(in_runs, is_counted, IS_COUNTED)
     return query.group_by(tasks.c.run), bound
 
 

@@ -44,7 +44,7 @@ from warrener.core.json_utils import parse_json_object
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
-from warrener.db.queries.map_tasks import VISIBLE_STATE
+from warrener.db.queries.map_tasks import IS_COUNTED, VISIBLE_STATE
 from warrener.db.queries.tasks import build_group_index, parse_condition
 from warrener.db.rows.run_graphs import AttemptColumns, GroupStateCount, MapExtent, TaskGroupingRow
 from warrener.db.tables import (
@@ -99,7 +99,7 @@ _SELECT_CACHE_VERSION = select(
     select(func.count()).where(audit_entries.c.run == bindparam("run")).scalar_subquery(),
     select(runs.c.tasks)
     .join(tasks, tasks.c.run == runs.c.id)
-    .where(runs.c.id == bindparam("run"), tasks.c.n == 0, tasks.c.kind == TaskKind.DRIVER.value)
+    .where(runs.c.id == bindparam("run"), tasks.c.n == 0, (tasks.c.kind == TaskKind.DRIVER.value) | ~IS_COUNTED)
     .scalar_subquery(),
 )
 
@@ -114,7 +114,7 @@ class RunGraphQueries(BaseQueries):
         """Return a run's tasks other than map items and helpers, with their dependencies, sorted by number."""
         map_spec = case((and_(tasks.c.templated, tasks.c.spec.contains('"for_each"')), tasks.c.spec))
         query = select(tasks.c.n, tasks.c.name, tasks.c.kind, tasks.c.policy, map_spec)
-        query = query.where(tasks.c.run == run, tasks.c.parent.is_(None)).order_by(tasks.c.n)
+        query = query.where(tasks.c.run == run, tasks.c.parent.is_(None), IS_COUNTED).order_by(tasks.c.n)
         rows = self._connection.execute(query).all()
         edges = select(*needs.c["upstream", "n", "condition", "cases"])
         edges = edges.where(needs.c.run == run, needs.c.upstream <= (rows[-1].n if rows else -1))

@@ -60,7 +60,7 @@ from warrener.db.queries.base import (
     build_text_parameter,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_COUNTED, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
 from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
@@ -164,7 +164,7 @@ _DISPLAY_RANK = case(
 _COUNTS_AS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
 STARTED_AT = func.coalesce(tasks.c.started_at, case((tasks.c.kind == TaskKind.WORKFLOW, tasks.c.dispatched_at)))
 """When the latest attempt started. A task that runs a sub-workflow is dispatched, but no worker starts it."""
-_IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
+_IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX), IS_COUNTED)
 """The condition that users see a task. The task that reads the items of a map is reported through that map."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
     tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), _IS_LISTED)

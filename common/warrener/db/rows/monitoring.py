@@ -58,12 +58,13 @@ class RunCandidate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RunProgressCounts:
-    """The numbers of a run's tasks that have succeeded, exist, have failed and are running."""
+    """The numbers of a run's tasks that have succeeded, exist, have failed, are running and were handled."""
 
     succeeded: int = 0
     total: int = 0
     failed: int = 0
     running: int = 0
+    handled: int = 0
 
     def __add__(self, other: RunProgressCounts) -> RunProgressCounts:
         return RunProgressCounts(
@@ -71,6 +72,7 @@ class RunProgressCounts:
             self.total + other.total,
             self.failed + other.failed,
             self.running + other.running,
+            self.handled + other.handled,
         )
 
 

@@ -93,7 +93,7 @@ class RunRow:
     has_files: bool | None = None
     """Whether any of its tasks has written files."""
     hidden_tasks: int | None = None
-    """How many of `tasks` are helpers that users do not see."""
+    """How many of `tasks` are helpers that users do not see, or have `TaskFlag.UNCOUNTED`."""
     origin_max: int | None = None
     """The maximum number of active runs of this run's backfill or trigger. A schedule uses its current `overlap`."""
     origin_workflow: str | None = None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -12,7 +11,7 @@ from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, Ta
 from warrener.core.json_utils import parse_json_object
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import TaskKind, get_function_name
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import (
     AWAITED_RUN_FAILED,
@@ -32,8 +31,6 @@ from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
 DependencyEdge = tuple[RunId, int, int, EdgeCondition | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
-_CALL_SUFFIX_PATTERN = re.compile(r"-\d+(?=$|[.\[])|\[[^\]]*\]")
-"""What tells the calls of one function apart, as in `fit-2[7]`."""
 WORK_STATES = IN_FLIGHT_STATES - {TaskState.CANCELLING}
 """The states in which an attempt is in flight and is meant to finish."""
 
@@ -131,7 +128,7 @@ class TaskRow:
     def history_name(self) -> str:
         """The name under which run times and resource use are recorded. All items of a map use the map's name."""
         if self.policy.is_call:
-            return _CALL_SUFFIX_PATTERN.sub("", self.name)
+            return get_function_name(self.name)
         return self.name if self.parent is None else self.name.partition("[")[0]
 
     def parse_spec(self) -> dict[str, Any]:
@@ -174,6 +171,11 @@ class TaskRow:
     @property
     def attempt_ref(self) -> AttemptRef:
         return AttemptRef(self.run, self.n, self.attempt)
+
+    @property
+    def visible_attempt(self) -> int:
+        """The attempt number that users see. All turns of a workflow function appear as one attempt."""
+        return min(self.attempt, 1) if self.policy.is_driver else self.attempt
 
     @property
     def is_file_request(self) -> bool:

@@ -160,7 +160,7 @@ def _print_runs(runs: Sequence[RunView]) -> None:
     rows = [
         (
             run.id, run.workflow, render_state(run.state),
-            f"{run.progress.succeeded}/{run.progress.total}" if run.progress else "",
+            f"{run.progress.succeeded + run.progress.handled}/{run.progress.total}" if run.progress else "",
             run.owner, format_age(run.accepted_at), format_elapsed(run.accepted_at, run.finished_at),
             format_timestamp(run.logical_time).replace("T", " ") if run.logical_time else "",
         )

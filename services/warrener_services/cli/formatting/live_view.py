@@ -205,7 +205,9 @@ def render_tasks(progress: RunProgress, max_rows: int) -> RenderableType:
     assert progress.run is not None
     tasks = list_top_level_tasks(progress.run)
     rank = {state: n for n, state in enumerate(_ROW_PRIORITY)}
-    chosen = sorted(tasks, key=lambda task: rank.get(get_display_state(task), len(rank)))[:max_rows]
+    # Handled failures must not push a workflow function's current calls off the screen.
+    current = (task for task in tasks if len(tasks) <= max_rows or not (task.is_call and task.excused))
+    chosen = sorted(current, key=lambda task: rank.get(get_display_state(task), len(rank)))[:max_rows]
     unfinished = {task.name for task in tasks if task.state not in FINAL_TASK_STATES}
     rows = [
         _render_cells(progress.run, task, [name for name in progress.needs.get(task.name, ()) if name in unfinished])

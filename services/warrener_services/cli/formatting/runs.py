@@ -19,7 +19,8 @@ from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, TaskState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, DeferredWaitType, TaskState
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
 from warrener.sdk.encoding import VALUES_DIR, get_tag, to_readable
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
@@ -105,8 +106,10 @@ def print_run(run: RunDetailView, display_names: Mapping[str, str] = {}) -> None
         print_line("No scheduler has picked up this run yet.")
         return
     print_line()
-    print_tasks(run.tasks[:MAX_LISTED_TASKS], display_names)
-    if more := len(run.tasks[MAX_LISTED_TASKS:]) + run.omitted:
+    # A workflow function's reads of the time and the state matter only while they wait.
+    tasks = [task for task in run.tasks if task.is_counted or task.is_driver or task.state != TaskState.SUCCEEDED]
+    print_tasks(tasks[:MAX_LISTED_TASKS], display_names)
+    if more := len(tasks[MAX_LISTED_TASKS:]) + run.omitted:
         print_line(
             f"… and {more:,} more tasks (failed and running tasks are shown first); see `warrener tasks list {run.id}`"
         )
@@ -148,7 +151,8 @@ def print_tasks(tasks: Sequence[TaskView], display_names: Mapping[str, str] = {}
 def _render_task_state(task: TaskView) -> Text:
     if task.state == TaskState.DEFERRED and task.items is not None:
         return render_state(get_active_state(task.items.counts) or TaskState.WAITING, sign=True)
-    state = render_state(task.state, sign=True)
+    is_waiting = task.wait_type == DeferredWaitType.CALLS or (task.kind == TaskKind.WAIT and task.wait_type)
+    state = render_state(TaskState.WAITING if is_waiting else task.state, sign=True)
     return Text(state.plain.replace(task.state, "cached"), style=state.style) if task.cache_hit else state
 
 
@@ -156,7 +160,8 @@ def print_graph(run: RunDetailView, needs: list[DependencyView], display_names: 
     """Print a run's dependency graph, with each task below its dependencies."""
     print_headline(run, display_names)
     print_line()
-    tasks = {task.name: task for task in run.tasks if "[" not in task.name}  # Leave out the individual items of a map.
+    # The items of a map are left out, unless they are calls, which have no task for the whole map.
+    tasks = {task.name: task for task in run.tasks if task.is_counted and (task.is_call or "[" not in task.name)}
     edges = [(need.needs, need.task) for need in needs if need.needs in tasks and need.task in tasks]
     conditions: dict[str, list[str]] = defaultdict(list)
     for need in needs:
@@ -199,7 +204,8 @@ def _format_audit_entry(entry: AuditEntryView) -> str:
 def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None:
     """Print a run's state and its basic details."""
     counts = run.progress
-    done = f"  {counts.succeeded}/{counts.total} tasks done" if counts is not None and counts.total else ""
+    done = f"  {counts.succeeded + counts.handled}/{counts.total} tasks done" if counts and counts.total else ""
+    done += f", {counts.handled} failure{'s' * (counts.handled > 1)} handled" if counts and counts.handled else ""
     line = Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), done)
     create_console().print(line)
     ended = f", took {format_elapsed(run.accepted_at, run.finished_at)}" if run.finished_at else ""
@@ -244,18 +250,24 @@ def format_task_note(task: TaskView) -> str:
 
 def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
-    failed = [task for task in run.tasks if task.state == TaskState.FAILED]
+    if asking := [task for task in run.tasks if task.is_call and task.wait_type == DeferredWaitType.APPROVAL]:
+        return ["", f"To answer: warrener tasks approve {quote(f'{run.id}/{asking[0].name}')} (for no, add --reject)"]
+    failed = [task for task in run.tasks if task.state == TaskState.FAILED and not _is_handled(task)]
     if failed:
         partial_outputs = [(task.name, format_partial_output(task)) for task in failed if task.partial_output_dir]
         files = [
             format_one_line(f"Files that {name} wrote: {directory}", 1_000) for name, directory in partial_outputs[:3]
         ]
         return ["", *files, _suggest_log_command(run, failed), *_suggest_retry(run, failed[0])]
-    if run.state in FINAL_RUN_STATES or any(
-        task.state in (TaskState.RUNNING, TaskState.SUCCEEDED) for task in run.tasks
-    ):
+    states = {task.state for task in run.tasks if not (task.is_call and task.finished_at)}
+    if run.state in FINAL_RUN_STATES or states & {TaskState.RUNNING, TaskState.SUCCEEDED}:
         return []
     return ["", f"To see what it is waiting for: warrener why {run.id}"]
+
+
+def _is_handled(task: TaskView) -> bool:
+    """Return whether a Python workflow's failed task is not the cause of a failure of its run."""
+    return bool(task.excused) and (task.is_call or task.is_driver)
 
 
 def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:

@@ -7,6 +7,7 @@ The possible reasons include dependencies, concurrency limits, delays, approvals
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -145,6 +146,28 @@ def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
 
 
 # Waiting tasks
+
+
+def explain_function_wait(task: TaskRow, now: datetime) -> Explanation | None:
+    """Explain a workflow function that waits for its calls, or a call that waits for a time, an answer or the state."""
+    if task.wait_type is DeferredWaitType.CALLS:
+        count = state.calls - state.ends if (state := task.wait_state.driver) else 0
+        calls = "1 call" if count == 1 else f"{count:,} calls"
+        return Explanation("Waiting for its calls", f"The workflow function is waiting for {calls} to end.")
+    if not (task.policy.is_call and task.kind == TaskKind.WAIT):
+        return None
+    due = format_time(task.due_at, now) if task.due_at else ""
+    if task.wait_type is DeferredWaitType.APPROVAL:
+        command = f"warrener tasks approve {shlex.quote(f'{task.run}/{task.name}')}"
+        text = f'It asks "{format_one_line(task.message or "")}" For yes, run `{command}`; for no, add `--reject`.'
+        return Explanation("Needs approval", text + f" Without an answer by {due}, the answer is no." * bool(due))
+    if task.state is not TaskState.WAITING or task.due_at is None:
+        return None
+    if task.policy.delay_s:
+        text = f"It sleeps for {format_duration(timedelta(seconds=task.policy.delay_s))}, until {due}."
+        return Explanation("Will continue", text, task.due_at if task.due_at > now else None)
+    text = f"It is waiting because {task.message}. It continues when that run has ended."
+    return Explanation("Waiting for the workflow's state", text) if task.message else None
 
 
 def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
@@ -346,7 +369,7 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext,
             "Waiting for its child run",
             f"It is waiting for its child run {task.child_run}; see `warrener why {task.child_run}`.",
         )
-    command = f"warrener tasks approve {task.run}/{task.name}"
+    command = f"warrener tasks approve {shlex.quote(f'{task.run}/{task.name}')}"
     if task.kind == TaskKind.APPROVE or task.wait_type is DeferredWaitType.APPROVAL:
         awaited = "approval"
         if task.kind == TaskKind.APPROVE:

@@ -44,7 +44,7 @@ def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks:
     sample = tx.tasks.list_active_sample(run, _SAMPLE_SIZE) if run.hidden_tasks and not run.is_finished else ()
     explanation = explain_run_state(
         run,
-        max(1, run.unfinished - sum(task.is_file_request for task in sample)),
+        max(1, run.unfinished - sum(task.is_file_request or task.policy.is_driver for task in sample)),
         explainer.now,
         resume_pending=is_resume_pending(tx, run),
         others=_list_competing_runs(explainer, run),
@@ -182,6 +182,8 @@ def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _T
             task.state in (TaskState.WAITING, TaskState.DEFERRED) and task.child_run is None,
             task.child_run is not None,
         )
+        if task.wait_type is DeferredWaitType.CALLS:
+            return None
         if task.wait_type is DeferredWaitType.DRIVER and len(sample.tasks) > 1:
             return None  # Its program is waiting for the other tasks.
         return reasons.index(True) if any(reasons) else None

@@ -31,6 +31,7 @@ from warrener_services.gateway.explain.blocked_tasks import (
     RunExplanationContext,
     explain_deferred,
     explain_event_wait,
+    explain_function_wait,
     explain_missing_env,
     explain_waiting,
     load_run_explanation_context,
@@ -208,9 +209,13 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
     context = context or RunExplanationContext()
     match task.state:
         case TaskState.WAITING:
-            return explain_waiting(task, run, upstream, attempts, context, now)
+            return explain_function_wait(task, now) or explain_waiting(task, run, upstream, attempts, context, now)
         case TaskState.DEFERRED:
-            return explain_event_wait(task, context, now) or explain_deferred(task, run, context, now)
+            return (
+                explain_function_wait(task, now)
+                or explain_event_wait(task, context, now)
+                or explain_deferred(task, run, context, now)
+            )
         case TaskState.READY:
             if paused := (
                 explainer

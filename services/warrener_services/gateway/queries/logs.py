@@ -65,7 +65,7 @@ def build_combined_log_page(
         next_stderr=offsets["stderr"],
         has_more=has_more,
         open=has_more or is_open,
-        live_limit_reached=is_open and sum(offsets.values()) >= MAX_LOG_HEAD_CHARS,
+        live_limit_reached=is_open and not source.is_driver and sum(offsets.values()) >= MAX_LOG_HEAD_CHARS,
         cached_from=source.ref.run if source.is_cached else None,
     )
 
@@ -84,16 +84,18 @@ def build_log_tail(tx: Transaction, task: TaskRow, source: LogSource, max_chars:
 
 def get_log_sizes(tx: Transaction, source: LogSource) -> dict[str, int]:
     """Return the offset at which each stream of a log currently ends."""
+    if source.is_driver:
+        return tx.diagnostics.get_total_log_sizes(source.ref.task)
     return tx.diagnostics.get_log_sizes(TaskRef(source.ref.run, source.ref.n), source.ref.attempt)
 
 
 def _list_chunks(tx: Transaction, source: LogSource, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
-    ref = source.ref
-    return tx.diagnostics.list_log_chunks(TaskRef(ref.run, ref.n), ref.attempt, stream, start, limit)
+    attempt = None if source.is_driver else source.ref.attempt
+    return tx.diagnostics.list_log_chunks(source.ref.task, attempt, stream, start, limit)
 
 
 def _is_open(task: TaskRow, source: LogSource) -> bool:
-    return source.number >= task.attempt and task.state not in FINAL_TASK_STATES
+    return source.number >= task.visible_attempt and task.state not in FINAL_TASK_STATES
 
 
 def _trim_overlaps(chunks: Sequence[LogChunkRow], start: int) -> Iterator[LogChunkView]:

@@ -323,10 +323,11 @@ def _read_task_fields(tx: Transaction, run: RunRow, max_tasks: int | None) -> di
         if len(rows) < max_tasks:
             rows = sorted(rows, key=attrgetter("n"))
     is_complete = len(rows) == run.tasks
-    counts = dict(Counter(row.visible_state.value for row in rows)) if is_complete else tx.tasks.count_by_state(run.id)
+    counted = [row for row in rows if TaskFlag.UNCOUNTED not in row.flags]
+    counts = Counter(row.visible_state.value for row in counted) if is_complete else tx.tasks.count_by_state(run.id)
     truncated = len(rows) == max_tasks
     # The task that reads a map's items is not itself an item.
-    top_level_count = sum(row.parent not in maps for row in rows)
+    top_level_count = sum(row.parent not in maps for row in counted)
     cached_count = (
         tx.tasks.count_cache_hits(run.id)
         if truncated
@@ -417,11 +418,16 @@ def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: Atte
     """Build the summary view of a task. `items` is given for a map."""
     is_checking = row.visible_state is not row.state
     hidden: dict[str, object] = {"message": CHECKING_CACHE, "due_at": None} if is_checking else {}
+    if row.policy.is_driver and row.finished_at is None:  # These times are those of its latest turn.
+        hidden |= dict.fromkeys(("ready_at", "dispatched_at", "started_at"))
     return TaskView.from_row(
         row,
         **hidden,
         state=row.visible_state,
-        attempt=row.attempt,
+        attempt=row.visible_attempt,
+        is_driver=row.policy.is_driver,
+        is_call=row.policy.is_call,
+        is_counted=TaskFlag.UNCOUNTED not in row.flags,
         cache_hit=TaskFlag.CACHE_HIT in row.flags,
         has_note=TaskFlag.HAS_NOTE in row.flags,
         items=items,
@@ -443,6 +449,8 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
     Without `with_item_outputs`, the view of a map has no output.
     """
     attempts, stale_reports = tx.tasks.list_attempts(row.ref), tx.diagnostics.list_stale_reports(row.ref)
+    if row.policy.is_driver:
+        attempts, stale_reports = (), ()
     items = build_map_views(tx, row.run, [row.n]).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
     latest = usage.get(row.attempt)
@@ -517,6 +525,8 @@ class LogSource(NamedTuple):
     ref: AttemptRef
     number: int
     is_cached: bool = False
+    is_driver: bool = False
+    """Whether the log is that of a workflow function, which spans all of its turns."""
 
 
 def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
@@ -530,13 +540,13 @@ def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
         NotFoundError: If the task has no such attempt.
     """
     hit = task.wait_state.cache_hit if TaskFlag.CACHE_HIT in task.flags else None
-    latest = max(task.attempt + (hit is not None), 1)
+    latest = max(task.visible_attempt + (hit is not None), 1)
     if (number := attempt or latest) > latest:
         tried = f"its latest attempt is number {latest}" if task.attempt else "it has not been attempted yet"
         raise NotFoundError(f"{task.name} of run {task.run} has no attempt {attempt}: {tried}")
     if hit is not None and number == latest:
         return LogSource(AttemptRef(**hit.producer), number, is_cached=True)
-    return LogSource(AttemptRef(task.run, task.n, number), number)
+    return LogSource(AttemptRef(task.run, task.n, number), number, is_driver=task.policy.is_driver)
 
 
 def get_task_output(row: TaskRow) -> object:

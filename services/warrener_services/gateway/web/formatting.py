@@ -97,7 +97,7 @@ def build_page_path(kind: str, name: str) -> str:
 
 def get_run_duration_s(run: RunView | RecentRunView) -> float:
     """Return the time from a run's submission to its end, or 0 if it is unfinished or never started."""
-    if run.finished_at is None or not run.task_count:
+    if run.finished_at is None or not (run.task_count or run.state == RunState.SUCCEEDED):
         return 0
     return max(0, (run.finished_at - run.accepted_at).total_seconds())
 
@@ -137,6 +137,10 @@ def get_task_state(task: TaskView) -> tuple[str, str]:
     """Return the look and the label of a task's state. They say what a deferred task is doing, and if it was cached."""
     if task.wait_type == DeferredWaitType.APPROVAL:
         return "paused", "Needs approval"
+    if task.wait_type == DeferredWaitType.CALLS:
+        return TaskState.RUNNING, "Waiting for its calls"
+    if task.kind == TaskKind.WAIT and task.state is TaskState.DEFERRED:
+        return TaskState.WAITING, "Waiting"
     display_state = get_display_state(task)
     # A map or a child run is deferred in the scheduler's terms, but its work is in progress.
     is_working = task.state is TaskState.DEFERRED and display_state in MONITORED_STATES
@@ -151,6 +155,8 @@ def get_group_state(group: TaskGroupView) -> tuple[str, str]:
         state = active
     elif group.state is TaskState.DEFERRED and group.kind == TaskKind.APPROVE:
         return "paused", "Needs approval"
+    elif group.state is TaskState.DEFERRED and group.kind == TaskKind.WAIT:
+        state = TaskState.WAITING
     elif group.state is TaskState.DEFERRED and group.kind == TaskKind.DRIVER:
         state = TaskState.RUNNING
     elif group.state is TaskState.SUCCEEDED and group.size and group.cached == group.size:
@@ -160,7 +166,7 @@ def get_group_state(group: TaskGroupView) -> tuple[str, str]:
 
 def is_tolerated(task: TaskView) -> bool:
     """Return whether a task's failure was allowed or handled. That of a map item is decided by its map instead."""
-    return bool(task.excused) and "[" not in task.name
+    return bool(task.excused) and (task.is_call or "[" not in task.name)
 
 
 def format_task_note(task: TaskView) -> str:

@@ -6,6 +6,7 @@ import json
 from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
+from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import WorkerName, get_run_shard, qualify_workflow
 from warrener.core.json_utils import Json
 from warrener.core.pools import get_worker_pool
@@ -446,6 +447,12 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
             if not tick.state.storage_quotas.reserve_log(row.pool, chunk, tick.now):
                 tick.state.count_ignored("log chunk over the attempt's quota")
                 continue
+            start, at = chunk.offset, chunk.at
+            if row.policy.is_driver:  # The log of a turn continues those of the earlier turns, which are complete.
+                sizes = tick.tx.diagnostics.get_total_log_sizes(chunk.task, chunk.attempt - 1)
+                start, at = start + sizes[chunk.stream], (at or 0) + sum(sizes.values())
+                if max(start, at) > MAX_INT32:
+                    continue
             tick.attempts.save_log_chunk(
-                LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at)
+                LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, start, chunk.text, at)
             )

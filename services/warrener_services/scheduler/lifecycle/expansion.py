@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId, qualify_workflow
 from warrener.core.run_states import RunState, RunTransition
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.core.timezones import get_next_wall_time
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapItemChunkRow
@@ -233,6 +233,7 @@ def build_task_row(
         minus_path_s=-path_s,
         project=run.project,
         owner=run.owner,
+        flags=TaskFlag.UNCOUNTED if task.policy.is_driver else TaskFlag.NONE,
     )
 
 

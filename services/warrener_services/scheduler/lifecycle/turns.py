@@ -6,8 +6,15 @@ from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, DeferredWaitType, TaskState, TaskTransition
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, get_map_name
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    IN_FLIGHT_STATES,
+    DeferredWaitType,
+    TaskFlag,
+    TaskState,
+    TaskTransition,
+)
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.reports import AttemptReport
@@ -69,9 +76,11 @@ def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -
         n, problem = None, call.problem
         if call.task is not None:
             try:
+                group = get_map_name(call.name) if "[" in call.name else ""
                 row = appender.add(
-                    call.name, call.task, needs=call.needs, after=call.after, group=call.group, is_cleanup=is_cleanup
+                    call.name, call.task, needs=call.needs, after=call.after, group=group, is_cleanup=is_cleanup
                 )
+                tick.tasks.set_flag(row, TaskFlag.UNCOUNTED, value=call.task.keys() == {"wait"})
                 tick.update_wait_state(row, call=CallState(call.signature, call.manifest, call.may_reuse))
                 n = row.n
             except InvalidWorkflowError as error:

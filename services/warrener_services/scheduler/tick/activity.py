@@ -16,7 +16,7 @@ from enum import StrEnum
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState, TaskTransition
+from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 
@@ -52,6 +52,11 @@ class TickActivity:
     run_started_at: Mapping[RunId, datetime] = field(default_factory=dict)
     """The start times of the runs of `ended_attempts`, and of the parents of `ended_runs`. Only tracing sets this."""
 
+    def add_finished(self, row: TaskRow) -> None:
+        """Record that a task has reached a final state."""
+        if not (row.flags and TaskFlag.UNCOUNTED in row.flags):
+            self.finished_task_states.append(row.state)
+
     def add_attempt(  # noqa: PLR0917 - the values that an attempt's end overwrites in the row
         self,
         row: TaskRow,
@@ -61,15 +66,18 @@ class TickActivity:
         worker: str | None,
         exit_code: int | None,
     ) -> None:
-        """Record the end of a task's in-flight attempt, before the row changes. Work on files is left out."""
-        if row.is_file_request:
+        """Record the end of a task's in-flight attempt, before the row changes.
+
+        Work on files is left out, and so are the turns of a workflow function other than its last.
+        """
+        if row.is_file_request or (row.policy.is_driver and transition is TaskTransition.DEFER):
             return
         ending = _SUCCEEDED
         if transition != "succeed":
             ending = _classify_ending(transition, cause, was_taken=bool(started_at or row.job_id))
         # A task that was requeued keeps its ready time, but it did not wait while its lost attempt was running.
         queued_at = row.dispatched_at if row.requeues else row.ready_at
-        self.ended_attempts.append((row, row.attempt, ending, queued_at, started_at, cause, worker, exit_code))
+        self.ended_attempts.append((row, row.visible_attempt, ending, queued_at, started_at, cause, worker, exit_code))
 
 
 def _classify_ending(transition: TaskTransition, cause: str | None, *, was_taken: bool) -> AttemptEnding:

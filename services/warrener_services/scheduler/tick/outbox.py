@@ -221,12 +221,12 @@ class TickOutbox:
             if row.exit_code is not None and row.state in (TaskState.WAITING, TaskState.FAILED):
                 extra_fields += f',"exit_code":{row.exit_code}'
         rest = (
-            f'"n":{row.n},"task":{quoted(row.name)},"state":"{row.state}","attempt":{row.attempt},'
+            f'"n":{row.n},"task":{quoted(row.name)},"state":"{row.state}","attempt":{row.visible_attempt},'
             f'"at":"{self._timestamp}"{extra_fields}'
             f"{self._extra_fields.pop(row.ref, '') if self._extra_fields else ''}}}"
         )
         self._task_events.append((row.run, rest))
-        if self.subscription_events is not None:
+        if self.subscription_events is not None and (row.finished_at or not row.policy.is_driver):
             self.subscription_events.append(("tasks", row.run, row.state, rest))
 
     @property

@@ -19,7 +19,14 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
 from warrener.core.pools import DEFAULT_POOL, get_pool_queue
 from warrener.core.task_kinds import TaskKind, is_environment_task
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState, TaskTransition, apply_transition
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    IN_FLIGHT_STATES,
+    TaskFlag,
+    TaskState,
+    TaskTransition,
+    apply_transition,
+)
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.events import EventProcessorInboxRow, EventProcessorInboxType
@@ -171,7 +178,7 @@ class Tick:
             if row.has_failed and row.policy.allow_failure:
                 row.excused = True
             self.tasks.add_finished(row)
-            self.activity.finished_task_states.append(new_state)
+            self.activity.add_finished(row)
             if row.policy.uses_events:
                 self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
@@ -344,6 +351,8 @@ class Tick:
         self.changes.tasks.new_needs.extend(needs)
         for row in tasks:
             self.tasks.new[row.ref] = row
+            if row.flags and TaskFlag.UNCOUNTED in row.flags:
+                run.hidden_tasks = (run.hidden_tasks or 0) + 1
             if not row.unmet_needs and (row.templated or row.policy.has_start_gate or run.continues):
                 row.due_at = self.now
                 self.state.schedule_poll(self.now)

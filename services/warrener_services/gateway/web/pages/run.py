@@ -18,7 +18,7 @@ from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import TaskDetailView
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.messages.run_files import MAX_PATH_LENGTH
@@ -83,6 +83,7 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
     if not detail.is_finished:
         explanation = await runs.explain_run(run, gateway, max_tasks=0)
         detail = detail.model_copy(update={"wait_reason": explanation.wait_reason})
+    first = await gateway.read(lambda tx: tx.tasks.load([TaskRef(RunId(run), 0)]))
     if view == "files":
         context = {} if is_live_render(request) else await _load_files(gateway, detail, path, start)
     elif view == "details" and not is_live_render(request):
@@ -98,6 +99,7 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         view=view,
         run=detail,
         graph=graph,
+        function_task=next((row.name for row in first.values() if row.policy.is_driver), None),
         root_tasks=_list_root_tasks(graph),
         failure=await _load_failure(request, gateway, detail, graph),
         approvals=await _list_approvals(gateway, graph),
