@@ -38,7 +38,6 @@ IMAGE = f"sha256:{'0' * 64}"
         ("env", {}),
         *(("env", {"container": "debian", name: ["x"]}) for name in ("pip", "conda", "packages", "modules")),
         *(("env", {"container": name}) for name in ("/a.sif", "~/a", "/{{/../a", "https://h/a", "oras://h/a")),
-        ("stage", {"read": ".values/a", "inline_bytes": 128}),
     ],
 )
 def test_worker_rejects_what_is_not_on_the_allow_list(kind, body):

@@ -92,18 +92,15 @@ class UploadStore:
         finally:
             path.unlink(missing_ok=True)
 
-    async def download_run_value(self, run: str, query: Mapping[str, str], path: Path) -> None:
-        """Download the output of a task, or a parameter, that is an argument of a function."""
+    async def download_parameter(self, run: str, name: str, path: Path) -> None:
+        """Download a large parameter that is an argument of a function."""
         from warrener.api.run_files import JsonTextPage
 
         if self._link is None or self._link.run_signature is None:
             message = "a function with such large arguments needs uploaded code; submit it with --dir"
             raise TaskFailedError(FailureCause.REJECTED, message)
-        params, page = {**query, "run": run, "signature": self._link.run_signature}, JsonTextPage(text="", next=0)
-        with await run_in_thread(path.open, "wb") as file:
-            while page.next is not None:
-                page = await self._request(JsonTextPage, "run-values", {**params, "start": page.next})
-                await run_in_thread(file.write, page.text.encode())
+        params = {"run": run, "parameter": name, "signature": self._link.run_signature}
+        await run_in_thread(path.write_bytes, (await self._request(JsonTextPage, "run-values", params)).text.encode())
 
     async def _request(self, model: type[M], route: str, params: Mapping[str, Any]) -> M:
         until_s, backoff = monotonic() + self._timeout_s, Backoff(max_s=10.0)

@@ -51,7 +51,7 @@ class UploadDownloadLink(MessageModel):
     until_s: int = Field(ge=0, le=2**53)
     signature: Token
     run_signature: Token | None = None
-    """The signature for `…/MANIFEST/run-values`, if a function's arguments refer to outputs or parameters by name."""
+    """The signature for `…/MANIFEST/run-values`, if a function's arguments refer to large parameters."""
 
 
 class Dispatch(AttemptScopedModel):

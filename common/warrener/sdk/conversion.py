@@ -95,38 +95,6 @@ def describe_type(annotation: Any) -> Any:  # noqa: PLR0911 - one case for each 
     return "pathlib:Path" if annotation.__name__ in ("Path", "PosixPath") else get_class_name(annotation)
 
 
-def get_item_type(annotation: Any) -> Any:
-    """Return the type of the items of a sequence type, or `None` if it is unknown."""
-    import typing
-
-    arguments = typing.get_args(_unwrap(annotation))
-    return arguments[0] if len(arguments) == 1 or arguments[1:] == (...,) else None
-
-
-def get_part_type(annotation: Any, key: str | int) -> Any:
-    """Return the type of an entry, an item or a field of a type, or `None` if it is unknown."""
-    import typing
-
-    annotation = _unwrap(annotation)
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
-    if origin is None:
-        return get_field_types(annotation).get(str(key)) if isinstance(annotation, type) else None
-    if origin is tuple and ... not in arguments:
-        return arguments[key] if isinstance(key, int) and -len(arguments) <= key < len(arguments) else None
-    is_mapping = _GENERIC_NAMES.get(getattr(origin, "__name__", "")) == "dict"
-    return arguments[-1] if is_mapping and arguments else get_item_type(annotation)
-
-
-def _unwrap(annotation: Any) -> Any:
-    """Return `X` for `Annotated[X, …]` and for `X | None`."""
-    import typing
-
-    arguments = typing.get_args(annotation)
-    others = [item for item in arguments if item is not type(None)]
-    is_optional = len(others) == 1 and len(arguments) > 1 and typing.get_origin(annotation) not in (dict, tuple)
-    return _unwrap(others[0]) if is_optional or typing.get_origin(annotation) is typing.Annotated else annotation
-
-
 def get_field_types(owner: Any) -> dict[str, Any]:
     """Return the annotations of a class or a function, without those that cannot be evaluated."""
     import types

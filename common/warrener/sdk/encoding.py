@@ -7,14 +7,12 @@ These tags do not name a Python type:
 
     stored    a reference to `.values/<digest>/` among a task's outputs; see `warrener.sdk.storage`
     file      a file or directory that a task wrote, with a reference to its content
-    part      an entry of a value that only a job can look into, such as a stored one
     data      plain JSON from an untrusted source, such as a parameter; nothing inside it is interpreted
     parameter a reference to such data, if it is too large for a dispatch message
-    result    a template for the result of a function job, which is in this form
-    encoded   a template for a value that is written elsewhere in the definition
+    result    a value that is in this form, such as a template for the output of a function job
     escaped   the JSON text of a string that a definition or a database cannot hold as it is
 
-The scheduler uses only this module, through template filters. It never creates objects or imports anything.
+The scheduler and the gateway use only this module. They never create objects or import anything.
 """
 
 from __future__ import annotations
@@ -33,7 +31,6 @@ DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
 
 _SEQUENCE_TAGS = frozenset({"tuple", "set", "frozenset", "deque"})
 _MAPPING_TAGS = frozenset({"dict", "OrderedDict", "Counter", "defaultdict"})
-_TEMPLATE_TAGS = frozenset({"encoded", "result"})
 _OBJECT_TAGS = frozenset({"dataclass", "namedtuple", "pydantic"})
 _TRANSPARENT_TAGS = frozenset(
     {"date", "time", "datetime", "timedelta", "Decimal", "UUID", "Path", "PurePath", "enum", "numpy.scalar"}
@@ -72,48 +69,11 @@ def iter_references(node: Any) -> Iterator[dict[str, Any]]:
             pending.extend(item.values())
 
 
-def select_part(node: Any, key: str | int) -> Any:
-    """Return the encoded form of `value[key]`, or of the field `key` of an object.
-
-    If the part cannot be found without decoding, the result is a `part` tag, which the job resolves. A missing key is
-    also left to the job, whose error is the one that Python would give.
-    """
-    tag = get_tag(node)
-    if tag in _TEMPLATE_TAGS:
-        return {TAG: tag, VALUE: select_part(node[VALUE], key)}
-    inner = node if tag is None else node[VALUE] if tag in ("tuple", "data", *_OBJECT_TAGS) else None
-    if tag == "namedtuple" and isinstance(key, int) and isinstance(inner, dict) and TAG not in inner:
-        inner = [inner[name] for name in node["fields"]]
-    is_entry = isinstance(inner, dict) and TAG not in inner and key in inner
-    is_item = isinstance(inner, list) and isinstance(key, int) and -len(inner) <= key < len(inner)
-    if not (is_entry or is_item) or (tag == "data" and "as" in node):
-        return {TAG: "part", VALUE: node, "key": key}
-    found = inner[key]  # type: ignore[index]
-    return {TAG: "data", VALUE: found} if tag == "data" else found
-
-
-def get_elements(node: Any) -> Any:
-    """Return the encoded elements of a sequence as a list or, if the list is stored, as a reference.
-
-    Raises:
-        SerializationError: If the value is not a sequence.
-    """
-    tag = get_tag(node)
-    if isinstance(node, list) or (tag == "stored" and node.get("format") == "lines"):
-        return node
-    if tag in _SEQUENCE_TAGS:
-        return get_elements(node[VALUE])
-    if tag == "part":
-        raise SerializationError(_describe_missing_part(node))
-    found = node.get("format") if tag == "stored" else tag or type(node).__name__
-    raise SerializationError(f"a map needs a list, a tuple or a set, got {found}; make the task return a list")
-
-
 def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
-    """Return an encoded value as plain JSON, for commands, conditions and parameters.
+    """Return an encoded value as plain JSON, for commands and parameters.
 
     Raises:
-        SerializationError: If the value is stored in a file, or has no such form.
+        SerializationError: If the value has no such form.
     """
     tag = get_tag(node)
     if tag is None:
@@ -123,7 +83,7 @@ def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
     value = node[VALUE]
     if tag == "namedtuple":
         return [to_plain(value)[name] for name in node["fields"]]
-    if tag in _TRANSPARENT_TAGS | _TEMPLATE_TAGS | _SEQUENCE_TAGS | _OBJECT_TAGS:
+    if tag in _TRANSPARENT_TAGS | _SEQUENCE_TAGS | _OBJECT_TAGS | {"result"}:
         return to_plain(value)
     if tag in _MAPPING_TAGS:
         return {key if isinstance(key, str) else json.dumps(key): item for key, item in to_plain(value)}
@@ -135,13 +95,6 @@ def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
         return int(value, 16)
     if tag == "file":
         return f"{VALUES_DIR}/{get_digest(value)}/{value['name']}"
-    if tag == "part":
-        raise SerializationError(_describe_missing_part(node))
-    if tag == "stored" and "class" not in node:
-        raise SerializationError(
-            "the value is too large for a command or a condition; write it to a file and return the path, "
-            "or return the part that is needed from another task"
-        )
     found = f"the number {value}" if tag == "float" else f"a value of type {node.get('class', tag)!s:.100}"
     raise SerializationError(f"{found} has no form as text or JSON; convert it in a task first")
 
@@ -168,13 +121,6 @@ def to_readable(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of 
         return f"<{tag}>"
 
 
-def _describe_missing_part(node: dict[str, Any]) -> str:
-    container = node[VALUE]
-    if get_tag(container) in (None, "tuple", *_OBJECT_TAGS) and not any(iter_references(container)):
-        return f"the value has no part {node['key']!r}"
-    return f"the part {node['key']!r} is missing, or only a function can read it; let another task return it"
-
-
 def wrap_templates(node: Any) -> Any:
     """Mark every template in a job's `kwargs` as untrusted data, unless it is already the value of such a mark.
 
@@ -185,6 +131,6 @@ def wrap_templates(node: Any) -> Any:
         return {TAG: "data", VALUE: node} if "{{" in node else node
     if isinstance(node, list):
         return [wrap_templates(item) for item in node]
-    if isinstance(node, dict) and get_tag(node) not in ("data", *_TEMPLATE_TAGS):
+    if isinstance(node, dict) and get_tag(node) not in ("data", "result"):
         return {key: wrap_templates(item) for key, item in node.items()}
     return node

@@ -1,7 +1,7 @@
 """Converts Python values to the JSON form of `warrener.sdk.encoding` and back.
 
 The encoder keeps as much of a value inline as fits into a size limit, and stores the large parts as files. In
-`{"count": 3000, "rows": […]}`, only the rows are stored, so that a condition can still use the count.
+`{"count": 3000, "rows": […]}`, only the rows are stored, so that people and templates can still read the count.
 
 The decoder looks up the classes of dataclasses, named tuples, enums and pydantic models by name, and checks that they
 are such classes. A value of any other class is pickled, and `warrener.sdk.pickling` decides whether it may be loaded.
@@ -32,7 +32,7 @@ from warrener.sdk.storage import CHUNK_BYTES, ConstantStore, ValueStore, Writer,
 INLINE_BYTES = 32 * 1024
 """The approximate size above which the result of a task is stored in a file."""
 INLINE_ITEM_BYTES = 4 * 1024
-"""The same for an item of a map. It is lower, because the scheduler reads the results of all items together."""
+"""The same for an item of a map. It is lower, because a map can have many."""
 
 _LINE_BYTES = 1024 * 1024
 """The size above which an item of a stored list gets a file of its own."""
@@ -110,13 +110,13 @@ class Encoder:
                 node, _ = self._pickle(value, limit)
         except _UnsupportedError as error:
             raise SerializationError(f"{name}{''.join(reversed(error.place))} {error.reason}") from None
-        if limit <= INLINE_BYTES and is_too_deep(node) and not self._has_placeholder(node):
+        if limit <= INLINE_BYTES and _is_too_deep(node) and not self._has_placeholder(node):
             return self._store_node(node)[0]
         return node
 
     def shrink(self, node: Any, limit: int) -> Any:
         """Return an encoded value, or a reference to it if it has more than `limit` bytes."""
-        return node if len(_dump(node)) <= limit and not is_too_deep(node) else self._store_node(node)[0]
+        return node if len(_dump(node)) <= limit and not _is_too_deep(node) else self._store_node(node)[0]
 
     def _encode(self, value: Any, limit: int) -> Sized:  # noqa: PLR0911 - one case for each JSON type
         kind = type(value)
@@ -222,9 +222,7 @@ class Encoder:
         return (nodes, total) if total <= limit or self._has_placeholder(nodes) else self._store_node(nodes)
 
     def _store_node(self, node: Any) -> Sized:
-        """Store a value that is already encoded. A sequence is stored as lines, so that a map can read it."""
-        if get_tag(node) in _SEQUENCES.values():
-            return {**node, VALUE: self._store_node(node[VALUE])[0]}, 2 * _REFERENCE_BYTES
+        """Store a value that is already encoded."""
         nested, is_list = any(iter_references(node)), isinstance(node, list)
         text = "".join(f"{_dump(item)}\n" for item in node) if is_list else _dump(node)
         details = {"length": is_list and len(node), "nested": nested}
@@ -353,7 +351,7 @@ def _get_sort_key(item: Any) -> tuple[str, Any]:
     return type(item).__name__, item if is_ordered else repr(item)
 
 
-def is_too_deep(node: Any) -> bool:
+def _is_too_deep(node: Any) -> bool:
     """Return whether an encoded value is nested too deeply to be part of a message."""
     level = [node]
     for _ in range(_MAX_INLINE_DEPTH):
@@ -514,21 +512,9 @@ class Decoder:
         return self._classes[tag, name]
 
 
-def _get_part(value: Any, node: dict[str, Any]) -> Any:
-    key = node["key"]
-    try:
-        if isinstance(key, str) and get_class_tag(type(value)) and not key.startswith("__"):
-            return getattr(value, key)
-        return value[key]
-    except (LookupError, AttributeError, TypeError):
-        raise SerializationError(f"the {type(value).__name__} has no part {key!r}") from None
-
-
 _TEXT_TYPES = {"Decimal": "decimal", "UUID": "uuid", "Path": "pathlib", "PurePath": "pathlib", "complex": "builtins"}
 _BUILDERS: dict[str, Callable[[Any, dict[str, Any]], Any]] = {
-    "encoded": lambda value, _: value,
     "result": lambda value, _: value,
-    "part": _get_part,
     "escaped": lambda value, _: json.loads(value),
     "int": lambda value, _: int(value, 16),
     "float": lambda value, _: float(value),

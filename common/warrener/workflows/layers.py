@@ -12,7 +12,7 @@ from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 from warrener.messages.files import Layer, parse_task_files
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
-from warrener.workflows.planning.map_items import list_followed_maps, may_be_stored_list
+from warrener.workflows.planning.map_items import list_followed_maps
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
@@ -41,8 +41,6 @@ class DependencyGraph:
     Attributes:
         positions: The position of each task in an order in which they could run.
         maps: The tasks with `for_each`.
-        readers: For each map whose list may be a stored value, the name of the task that splits that into items.
-        reader_numbers: The numbers of those tasks that have been looked up, by the number of the map's first item.
     """
 
     def __init__(
@@ -58,8 +56,6 @@ class DependencyGraph:
                 if link["of"] in tasks:
                     self.needs[n].setdefault(link["of"], True)
         self._final_tasks, self.maps = set(final_tasks), {n for n, fields in tasks.items() if fields}
-        self.readers: dict[int, str] = {}
-        self.reader_numbers: dict[int, int | None] = {}
         order = sorted(TopologicalSorter(self.needs).static_order(), key=self._final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
 
@@ -69,9 +65,7 @@ class DependencyGraph:
         tasks = {row.n: row.for_each if '"for_each"' in row.spec else {} for row in rows}
         has_driver = any(row.policy.is_driver for row in rows)  # Its calls come after the task that publishes.
         last = [row.n for row in rows if row.policy.is_finally or (has_driver and row.name == PUBLISH_TASK_NAME)]
-        graph = cls(tasks, edges, last)
-        graph.readers = {row.n: f"{row.name}[]" for row in rows if may_be_stored_list(tasks[row.n])}
-        return graph
+        return cls(tasks, edges, last)
 
     def list_upstream(self, task: int) -> list[UpstreamTask]:
         """Return the tasks whose outputs a task gets. The outputs of later ones replace those of earlier ones."""

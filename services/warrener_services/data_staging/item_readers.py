@@ -1,8 +1,7 @@
-"""Reads the items of a `for_each` for the scheduler, a page at a time: from a glob, a file or a stored list."""
+"""Reads the items of a `for_each` for the scheduler, a page at a time: from a glob or a file."""
 
 from __future__ import annotations
 
-import hashlib
 import os
 from functools import partial
 
@@ -18,7 +17,6 @@ from warrener.fs.threads import run_in_thread
 from warrener.transfers.registry import TransferRegistry
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ItemFilePage, ReadItemFileSpec, get_glob_page, read_item_page
-from warrener.workflows.planning.stored_items import read_stored_page
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
 
@@ -58,20 +56,11 @@ async def read_file_page(spec: ReadItemFileSpec, upstream: FileView, run: TaskDi
 
     def read() -> ItemFilePage:
         with run.files.local.open(entry.key) as descriptor, os.fdopen(descriptor, "rb", closefd=False) as file:
-            if spec.inline_bytes is None:
-                return read_item_page(file, spec.cursor, entry.digest, is_json=spec.is_json)
-            page = read_stored_page(file, spec, run.directory.path)
-        paths = [path for path in run.directory.path.rglob("*") if path.is_file()]
-        run.add_outputs(
-            (str(path.relative_to(run.directory.path)), hashlib.sha256(path.read_bytes()).hexdigest()) for path in paths
-        )
-        return page
+            return read_item_page(file, spec.cursor, entry.digest, is_json=spec.is_json)
 
     try:
-        page = await run_in_thread(read)
+        return await run_in_thread(read)
     except FileNotFoundError:
         raise MissingContentError(name, [entry.task]) from None
     except ValueError as error:
         raise TaskFailedError(FailureCause.ERROR, f"{format_name(name)}: {error}") from error
-    await run.commit()
-    return page

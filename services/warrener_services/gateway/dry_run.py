@@ -66,7 +66,6 @@ from warrener.workflows.planning.map_items import (
     resolve_items,
 )
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
-from warrener.workflows.planning.task_results import FunctionValues, is_function_job
 from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     build_context,
@@ -422,7 +421,6 @@ class _RunPredictor:
         """Return the upstream results for a task's templates, and the upstream tasks whose outputs are not known."""
         results: dict[str, dict[str, Json]] = {}
         pending: dict[str, _Prediction] = {}
-        values = FunctionValues(TemplateCostBudget())
         outcomes = {name: self._outcomes[n] for name, n in spec["task_numbers"].items()}
         outcomes |= {name: _TaskOutcome([item]) for name, item in (followed or {}).items()}
         for name, outcome in outcomes.items():
@@ -435,9 +433,6 @@ class _RunPredictor:
                 results[name] |= {"output": outputs, "states": [item.state for item in outcome.predictions]}
             elif done:
                 results[name]["output"] = json.loads(done[0].output or "null")
-            if is_function_job(spec) and "output" in results[name]:
-                text = ",".join(item.output or "null" for item in outcome.predictions)
-                values.add(name, results[name], iter([text if outcome.items is None else f"[{text}]"]))
         return results, pending
 
     async def _list_items(

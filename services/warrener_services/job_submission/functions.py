@@ -161,7 +161,7 @@ class FunctionJobs:
         found = {
             get_digest(reference): [await self._download(dispatch, reference, files.local, report_wait)]
             for reference in references
-            if reference.keys() & {"task", "parameter"}
+            if "parameter" in reference
         }
         return await self.select_values(references, upstream, files, constants, found)
 
@@ -186,17 +186,16 @@ class FunctionJobs:
     async def _download(
         self, dispatch: Dispatch, reference: Mapping[str, Any], store: DirectoryStore, report_wait: WaitReporter
     ) -> Entry:
-        """Store a task's output or a parameter that was too large for the dispatch message."""
-        digest = get_digest(reference)
+        """Store a parameter that was too large for the dispatch message."""
+        digest, name = get_digest(reference), reference["parameter"]
         entry = Entry(f"{VALUES_DIR}/{digest}/{CONTENT_FILE}", "file", 0o444, digest=digest)
         if await run_in_thread(store.find_missing, [digest]):
-            query = {name: reference[name] for name in ("task", "parameter") if name in reference}
             path = await run_in_thread(store.get_incoming_path, secrets.token_hex(16))
-            await self._files.open(dispatch, report_wait).uploads.download_run_value(dispatch.run, query, path)
+            await self._files.open(dispatch, report_wait).uploads.download_parameter(dispatch.run, name, path)
             try:
                 await run_in_thread(store.adopt, digest, path)
             except DigestMismatchError:
-                message = f"the result of {query.get('task')} has changed since this task was queued; rerun this task"
+                message = f"the parameter {name} has changed since this task was queued; rerun this task"
                 raise TaskFailedError(FailureCause.REJECTED, message) from None
         return entry._replace(size_bytes=(await run_in_thread(store.get_path(digest).stat)).st_size)
 

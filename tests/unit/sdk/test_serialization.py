@@ -25,7 +25,7 @@ from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
 from warrener.sdk.conversion import convert, describe_type
-from warrener.sdk.encoding import SerializationError, get_digest, select_part, to_plain, to_readable, wrap_templates
+from warrener.sdk.encoding import SerializationError, get_digest, to_plain, to_readable, wrap_templates
 from warrener.sdk.serialization import INLINE_BYTES, Decoder, Encoder, to_plain_json
 from warrener.sdk.storage import ConstantStore, ValueStore, iter_all_references
 from warrener.worker.results import build_success
@@ -180,11 +180,7 @@ def test_small_parts_of_a_large_result_stay_readable(store: ValueStore) -> None:
     value = {"count": 3, "day": dt.date(2026, 1, 2), "box": Box(list(range(50_000)))}
     node = Encoder(store).encode(value)
     assert (node["count"], to_plain(node["day"])) == (3, "2026-01-02")
-    assert select_part(select_part(node, "box"), "label") == "box"
-    rows = select_part(select_part(node, "box"), "content")
-    assert Decoder(store).decode(select_part(rows, -1)) == 49_999
-    with pytest.raises(SerializationError, match="too large for a command or a condition"):
-        to_plain(rows)
+    assert to_readable(node["box"]) == {"content": "<a list of 50000 items>", "label": "box"}
 
 
 def test_deep_and_wide_values_fit_into_a_report(store: ValueStore) -> None:

@@ -423,11 +423,6 @@ class TaskQueries(BaseQueries):
         query = _build_select_by_names(skip_replaced=has_items)
         return self._fetch_dict(query, {"run": run, "names": sorted(names)})
 
-    def find_last_before(self, ref: TaskRef, name: str) -> int | None:
-        """Return the number of the last task with a name among those that precede a task in its run."""
-        query = select(tasks.c.n).where(tasks.c.run == ref.run, tasks.c.n < ref.n, tasks.c.name == name)
-        return self._connection.scalar(query.order_by(tasks.c.n.desc()).limit(1))
-
     def get_all_numbers(self, run: RunId) -> dict[str, int]:
         """Return the numbers of all tasks of a run by name, without the items of replaced lists."""
         return self._fetch_dict(select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, ~IS_REPLACED))

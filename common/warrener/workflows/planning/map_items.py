@@ -14,7 +14,6 @@ import os
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, BinaryIO
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -29,7 +28,6 @@ from warrener.workflows.spec.task_kinds import RelativePath, TaskKindSpec, Workf
 from warrener.workflows.templates.compiler import compile_expression, render_value
 from warrener.workflows.templates.filters import (
     ITEM_COST,
-    StoredList,
     TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
@@ -96,23 +94,6 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
     if "key" in fields:
         _validate_unique_keys(fields, items, context, budget.eval_budget)
     return items
-
-
-def may_be_stored_list(fields: Mapping[str, Json]) -> bool:
-    """Return whether the list of a map, given its `for_each` fields, can be the stored result of a function."""
-    return isinstance(over := fields.get("over"), str) and "elements" in over
-
-
-def find_stored_list(
-    fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget
-) -> StoredList | None:
-    """Return the reference to a map's items, if they are a function's result that a worker has to read from a file."""
-    if not may_be_stored_list(fields):
-        return None
-    with suppress(TemplateError):  # `resolve_items` reports the error.
-        if isinstance(found := compile_expression(fields["over"]).render(context, budget), StoredList):
-            return found
-    return None
 
 
 def _render_lists(
@@ -318,8 +299,6 @@ class ReadItemFileSpec(TaskKindSpec):
     is_json: bool = False
     max_items: Count = MAX_ITEM_FILE_LINES
     cursor: ItemFileCursor = ItemFileCursor()
-    inline_bytes: Count | None = None
-    """If the file is a stored list, the size above which an item is passed by reference; see `stored_items.py`."""
     item_count: Count = 0
     item_bytes: Count = 0
     is_complete: bool = False

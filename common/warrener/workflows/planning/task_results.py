@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.json_utils import Json
+from warrener.core.task_states import TaskState
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.sdk.storage import build_reference
 from warrener.workflows.planning.plan import MAX_SPEC_BYTES
 from warrener.workflows.planning.unresolved_spec import TaskResults
 from warrener.workflows.templates.filters import TemplateCostBudget
@@ -26,10 +23,6 @@ _NO_TASKS: Mapping[TaskRef, TaskRow] = {}
 _NO_MAPS: Mapping[TaskRef, MapTaskRow] = {}
 _MAX_MAP_OUTPUT_BYTES = 4 * MAX_SPEC_BYTES
 """The maximum size of a map's output in its own row. It allows for commas and escapes around the items."""
-_INLINE_RESULTS_BYTES = MAX_SPEC_BYTES // 4
-"""How much of the upstream results a function job gets in its dispatch. Its worker downloads the others."""
-_MIN_STORED_BYTES = 200
-"""An output of this size is no longer than a reference to it."""
 _PAGE_ITEMS = 1_000
 _BYTE_COST = 20
 """The cost of reading one byte of output, in `TemplateCostBudget` units."""
@@ -54,80 +47,27 @@ def load_task_results(
     # A succeeded task always has an output, even if it is JSON null. A map has none, because its items hold them.
     maps = {**tx.maps.load([ref for ref, (_, output) in found.items() if output is None])}
     maps |= {ref: dirty_maps[ref] for ref, (_, output) in found.items() if output is None and ref in dirty_maps}
-    is_function, values = is_function_job(unresolved_spec), FunctionValues(eval_budget)
     results: dict[str, dict[str, Json]] = {}
     for name, ref in refs.items():
         if ref not in found:
             continue
         (state, output), row = found[ref], maps[ref] if ref in maps and maps[ref].size else None
-        try:
-            results[name] = result = (
-                _build_task_result(name, state, output, eval_budget)
-                if row is None
-                else _build_map_result(tx, name, state, row, dirty_tasks, eval_budget)
-            )
-        except TaskFailedError:
-            if not is_function:
-                raise
-            results[name] = result = {"state": state.value}
-        if not is_function or (row is None and state is not TaskState.SUCCEEDED):
-            continue
-        values.add(name, result, iter_output_text(tx, output, row, dirty_tasks))
+        results[name] = (
+            _build_task_result(name, state, output, eval_budget)
+            if row is None
+            else _build_map_result(tx, name, state, row, dirty_tasks, eval_budget)
+        )
     return results
 
 
-class FunctionValues:
-    """Gives the upstream results of a function job their `value`: the output if it still fits, or else a reference."""
-
-    def __init__(self, eval_budget: TemplateCostBudget) -> None:
-        self._available_bytes, self._eval_budget = _INLINE_RESULTS_BYTES, eval_budget
-
-    def add(self, name: str, result: dict[str, Json], text: Iterator[str]) -> None:
-        """Add `value` to the result of a task. `text` yields the JSON text of its output in parts."""
-        limit = max(self._available_bytes, _MIN_STORED_BYTES)
-        if "output" in result and (size := len(dump_json(result["output"]))) <= limit:
-            result["value"] = result["output"]
-            self._available_bytes -= size
-        elif result["state"] in FINAL_TASK_STATES:
-            result["value"] = _build_output_reference(name, text, self._eval_budget)
-
-
-def is_function_job(unresolved_spec: Mapping[str, Any]) -> bool:
-    """Return whether an unresolved spec is that of a job that calls a Python function."""
-    return unresolved_spec.get("kind") == TaskKind.JOB and "function" in unresolved_spec["template"]
-
-
-def iter_output_text(
-    tx: Transaction, output: str | None, row: MapTaskRow | None, dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS
-) -> Iterator[str]:
-    """Yield the JSON text of a task's output in parts. For a map, it is the list of the outputs of its items."""
-    if row is None:
-        yield output or "null"
-        return
-    for start in range(0, row.created, _PAGE_ITEMS):
-        yield format_output_page(tx, row, start, dirty_tasks)[0]
-
-
-def format_output_page(
-    tx: Transaction, row: MapTaskRow, start: int, dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS
-) -> tuple[str, int | None]:
+def format_output_page(tx: Transaction, row: MapTaskRow, start: int) -> tuple[str, int | None]:
     """Return the part of the JSON text of a map's output that begins at an item, and the start of the next part."""
     end = min(start + _PAGE_ITEMS, row.created)
     refs = [TaskRef(row.run, row.first + index) for index in range(start, end)]
-    found = tx.tasks.get_results([ref for ref in refs if ref not in dirty_tasks])
-    found |= {ref: (dirty_tasks[ref].state, dirty_tasks[ref].output) for ref in refs if ref in dirty_tasks}
+    found = tx.tasks.get_results(refs)
     results = (found.get(ref, (None, None)) for ref in refs)
     text = ",".join(output if state is TaskState.SUCCEEDED and output else "null" for state, output in results)
     return ("," if start else "[") + text + ("]" if end == row.created else ""), None if end == row.created else end
-
-
-def _build_output_reference(task: str, parts: Iterator[str], eval_budget: TemplateCostBudget) -> Json:
-    """Return a reference to a task's output. The worker of the job that gets it downloads and stores the output."""
-    digest = hashlib.sha256()
-    for part in parts:
-        digest.update(part.encode())
-        eval_budget.cost += len(part)
-    return build_reference(digest.hexdigest(), "json", nested=True, task=task)
 
 
 def _build_task_result(

@@ -46,8 +46,7 @@ def find_host_requirement(kind: str, spec: Mapping[str, Any]) -> str | None:
         spec: Its kind-specific fields. A template is assumed to produce an allowed value.
     """
     if kind == TaskKind.STAGE or kind in WORKERLESS_KINDS:
-        # To split such a list, the worker would write to `.values`, which a job can replace with a symlink.
-        return "it maps over a function's stored result; use a file of items" if spec.get("inline_bytes") else None
+        return None
     if kind not in _ALLOWED_FIELDS:
         return f"a `{kind}` task runs inside its worker; use a job with `container: IMAGE`"
     if others := [name for name, value in spec.items() if name not in _ALLOWED_FIELDS[kind] and _is_set(value)]:

@@ -348,7 +348,7 @@ def _scan_root(name: str, keys: list[Any]) -> TemplateReferences:
     if name == "tasks":
         if isinstance(first, str) and keys[1:2] in (["state"], ["states"]):
             return TemplateReferences(tasks=frozenset([first]), states=frozenset([first]))
-        if not isinstance(first, str) or keys[1:2] not in (["output"], ["value"]):
+        if not isinstance(first, str) or keys[1:2] != ["output"]:
             raise TemplateError("templates can use only tasks.NAME.output, values inside it, and tasks.NAME.state")
         return TemplateReferences(tasks=frozenset([first]))
     if name == "attempt":

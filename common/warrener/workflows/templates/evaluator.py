@@ -96,7 +96,7 @@ def _format_missing_key(
 ) -> str:
     if isinstance(node, nodes.Name) and node.name == "tasks":
         return f"there is no output of task '{format_name(key)}'"
-    if key in ("output", "value") and container.keys() == {"state"}:
+    if key == "output" and container.keys() == {"state"}:
         return f"{_format_node(node)} has no output, because it is {str(container['state']).replace('_', ' ')}"
     names = [*islice(container, MAX_SUGGESTION_CANDIDATES)] if eval_budget.cost < _MAX_SUGGESTION_COST else []
     eval_budget.cost += _SUGGESTION_COST * len(names)

@@ -8,12 +8,11 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from warrener.core.cpu_limit import get_cpu_limit_error
 from warrener.core.timezones import get_timezone
 from warrener.core.validation_messages import describe_value, format_name
-from warrener.sdk.encoding import SerializationError, get_elements, select_part, to_plain
 from warrener.workflows.templates import time_filters
 
 if TYPE_CHECKING:
@@ -370,29 +369,6 @@ def _build_path_filter(name: str, compute: Callable[[str], str]) -> TemplateFilt
     return TemplateFilter(name, range(1), apply_to_all, accepts_patterns=True)
 
 
-class StoredList(dict[str, Any]):
-    """A reference to a function's result that is a list in a file. Unlike a plain mapping, data cannot imitate it."""
-
-
-def _filter_elements(value: Json) -> Json:
-    found = get_elements(value)
-    return found if isinstance(found, list) else StoredList(found)
-
-
-def _wrap_result_filter(compute: Callable[..., Json]) -> Callable[..., Json]:
-    def wrapper(budget: TemplateOutputBudget, value: Json, *arguments: Json) -> Json:
-        if compute is to_plain:
-            budget.eval_budget.consume_values(value)
-        try:
-            return compute(value, *arguments)
-        except SerializationError as problem:
-            raise TemplateError(str(problem)) from problem
-        except LookupError:
-            raise TemplateError("the value is not the result of a Python function") from None
-
-    return wrapper
-
-
 @dataclass(frozen=True, slots=True)
 class TemplateFilter:
     """A template filter: its usage text, the allowed numbers of arguments, and its implementation."""
@@ -424,9 +400,6 @@ FILTERS: dict[str, TemplateFilter] = {
     "dirname": _build_path_filter("dirname", _get_dirname),
     "stem": _build_path_filter("stem", _get_stem),
     "suffix": _build_path_filter("suffix", _get_suffix),
-    "plain": TemplateFilter("plain", range(1), _wrap_result_filter(to_plain)),
-    "part": TemplateFilter("part(key)", range(1, 2), _wrap_result_filter(select_part)),
-    "elements": TemplateFilter("elements", range(1), _wrap_result_filter(_filter_elements)),
     "date": TemplateFilter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _filter_date),
     "shift": TemplateFilter("shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _filter_shift),
 }

@@ -229,12 +229,7 @@ def validate(
         for warning in iter_schedule_warnings(definition.definition, load_schedule(rule)) if rule else ():
             print_stderr(f"warning: schedule: {warning}")
         tasks = definition.task_names
-        # A Python workflow that was traced with its parameter values accepts only those, and so declares no type.
-        required = [
-            name
-            for name, declared in definition.params.items()
-            if declared.required and (declared.type or len(declared.choices or ()) != 1)
-        ]
+        required = [name for name, declared in definition.params.items() if declared.required]
         summaries.append({"workflow": definition.name, "tasks": tasks, "required": required})
         if not as_json:
             print_line(

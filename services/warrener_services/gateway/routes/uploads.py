@@ -28,7 +28,6 @@ from warrener.api.uploads import (
     UploadChunksRequest,
 )
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
-from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
 from warrener.core.sizes import format_size
@@ -43,8 +42,7 @@ from warrener.messages.signing import is_same_token
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.directory import DirectoryPath
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import find_run, find_task
-from warrener_services.gateway.queries.tasks import build_output_page
+from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
 router = create_router(prefix="/uploads", tags=["uploads"])
@@ -185,12 +183,10 @@ async def download_chunks(
 
 
 class RunValueRequest(RequestModel):
-    """A worker's request for the output of a task, or else for a parameter."""
+    """A worker's request for a parameter of a run."""
 
     run: RunIdText
-    task: Annotated[str, Field(max_length=1_000), SanitizeForStorage] | None = None
-    parameter: str = Field(default="", max_length=1_000)
-    start: int = Field(default=0, ge=0, le=MAX_INT32, description="Pass `next` from the previous page.")
+    parameter: str = Field(max_length=1_000)
     until_s: int = Field(ge=0, le=2**53)
     signature: Token
 
@@ -201,7 +197,7 @@ class RunValueRequest(RequestModel):
 async def download_run_value(
     digest: ManifestParam, request: Annotated[RunValueRequest, Query()], gateway: GatewayDep
 ) -> JsonTextPage:
-    """Download an output or a parameter that a function of this upload needs, and that is too large for a message.
+    """Download a parameter that a function of this upload needs, and that is too large for a message.
 
     Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
     """
@@ -209,8 +205,6 @@ async def download_run_value(
         raise NotFoundError("this URL is invalid or has expired; each dispatch message contains a new one")
 
     def read(tx: Transaction) -> JsonTextPage:
-        if request.task is not None:
-            return build_output_page(tx, find_task(tx, request.run, request.task)[1], request.start)
         run = find_run(tx, request.run)
         definition = WorkflowDefinition.load_stored(tx.runs.get_definition(run.digest) or "{}")
         return JsonTextPage(text=dump_json(definition.resolve_params(json.loads(run.params)).get(request.parameter)))

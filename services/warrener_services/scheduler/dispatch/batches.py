@@ -196,9 +196,7 @@ def _serialize_upload_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -
     if digest is None or (manifest := tick.tx.uploads.get_manifest(row.project, digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _UPLOAD_URL_TTL).timestamp())
-    is_needed = any(
-        found.keys() & {"task", "parameter"} for found in iter_references([*body.get("kwargs", {}).values()])
-    )
+    is_needed = any("parameter" in found for found in iter_references([*body.get("kwargs", {}).values()]))
     address = UploadDownloadLink(
         manifest=digest,
         until_s=until_s,

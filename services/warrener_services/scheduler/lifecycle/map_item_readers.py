@@ -30,10 +30,8 @@ from warrener.workflows.planning.map_items import (
     GlobListingSpec,
     ItemFilePage,
     ReadItemFileSpec,
-    find_stored_list,
     parse_item_chunk,
 )
-from warrener.workflows.planning.stored_items import build_read_request
 from warrener.workflows.planning.unresolved_spec import build_context
 from warrener.workflows.spec.globs import get_glob_error, list_glob_variables, list_wildcards
 from warrener.workflows.templates.compiler import compile_template
@@ -98,23 +96,8 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
     tick.make_ready(row, TaskTransition.NEEDS_MET)
 
 
-def _build_stored_list_request(tick: Tick, template: MapItemTemplate) -> ReadItemFileSpec | None:
-    fields, budget = template.unresolved_spec["for_each"], TemplateOutputBudget(tick.cost.new_evaluation_budget())
-    stored = find_stored_list(fields, build_context(template.unresolved_spec, template.upstream_results), budget)
-    max_items = fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1)
-    try:
-        return None if stored is None else build_read_request(stored, max_items)
-    except TemplateError as problem:
-        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{template.task.name}', for_each: {problem}") from problem
-
-
 def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemFileSpec:
-    if (request := _build_stored_list_request(tick, template)) is not None:
-        return request
     fields = template.unresolved_spec["for_each"]
-    if not fields.keys() & {"glob", "lines", "json_lines"}:
-        message = "the result with its items has changed in the meantime; rerun the map with --fresh-items"
-        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{template.task.name}': {message}")
     field = "over" if "glob" in fields else "json_lines" if "json_lines" in fields else "lines"
     text = fields["glob"]["pattern"] if "glob" in fields else fields[field]
     location = f"task '{template.task.name}', for_each.{field}"

@@ -39,7 +39,6 @@ from warrener.workflows.planning.map_items import (
     ItemChunk,
     bind_item,
     chunk_items,
-    find_stored_list,
     get_item_key,
     has_natural_keys,
     has_reader,
@@ -95,9 +94,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
     fields = unresolved_spec["for_each"]
     if tick.state.maps.get(row.ref) is not None:
         _wait_for_items(tick, row)
-    elif has_reader(fields) or find_stored_list(
-        fields, build_context(unresolved_spec, results), TemplateOutputBudget(tick.cost.new_evaluation_budget())
-    ):
+    elif has_reader(fields):
         _register_map(tick, ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0)))
         tick.transition(row, TaskTransition.DEFER, due_at=None)
     elif "of" in fields:

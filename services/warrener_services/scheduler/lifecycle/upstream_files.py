@@ -95,7 +95,7 @@ def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
         _load_maps(tick, ref.run, graph.maps.intersection(numbers)),
         _load_manifests(tick, ref.run, numbers),
     )
-    found = _Ancestors([*_list_stored_items(tick, ref.run, graph, [*numbers, ref.n])], [])
+    found = _Ancestors([], [])
     for n, is_whole, is_direct in upstream:
         if n not in maps:
             found.layers.extend([Layer(n, manifests[n], is_direct)] if n in manifests else [])
@@ -104,19 +104,6 @@ def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
         elif (task := load_task(tick, ref.run, n)) is not None and task.state in FINAL_TASK_STATES:
             _add_whole_map(tick, found, task, maps[n], is_direct=is_direct)
     return found
-
-
-def _list_stored_items(tick: Tick, run: RunId, graph: DependencyGraph, numbers: Iterable[int]) -> list[Layer]:
-    """Return the layers with the large items of some maps. Those are the outputs of the tasks that read their lists."""
-    readers = []
-    for n, items in _load_maps(tick, run, graph.readers.keys() & numbers).items():
-        if items.first not in graph.reader_numbers:
-            graph.reader_numbers[items.first] = tick.tx.tasks.find_last_before(
-                TaskRef(run, items.first), graph.readers[n]
-            )
-        readers.append(graph.reader_numbers[items.first])
-    manifests = _load_manifests(tick, run, [*filter(None, readers)]) if readers else {}
-    return [Layer(*reader) for reader in sorted(manifests.items())]
 
 
 def _add_whole_map(tick: Tick, found: _Ancestors, task: TaskRow, items: MapTaskRow, *, is_direct: bool) -> None:

@@ -6,15 +6,13 @@ import asyncio
 import json
 import os
 from collections.abc import Callable
-from functools import partial
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, make_job_worker, submit_run
-from tests.support.staging import store_directory, write_outputs
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
+from tests.support.staging import store_directory
 from tests.support.transfers import open_transfers
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
@@ -24,17 +22,13 @@ from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome, ReportBatch
-from warrener.sdk.serialization import Decoder, Encoder
-from warrener.sdk.storage import ValueStore
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import MAX_ITEM_FILE_BYTES
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.gateway.queries.tasks import build_output_page
 from warrener_services.scheduler.lifecycle import map_item_readers
 
 ITEM = {"args": {"x": "{{ item }}"}}
@@ -333,42 +327,3 @@ def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkey
         grant = reading.harness.grant(reading.stager, reading.harness.last_dispatch("each[]"))
         reading.harness.deliver(reading.stager.report(grant, output={"items": [1], "next": {}}))
     assert reading.states["each[]"] is TaskState.FAILED
-
-
-@pytest.mark.expensive
-@pytest.mark.parametrize("size", [1_200, pytest.param(20_000, marks=pytest.mark.slow)])
-def test_stored_result_is_mapped_and_gathered_by_reference(
-    harness: SchedulerHarness, tmp_path: Path, size: int
-) -> None:
-    worker, job_worker = FakeWorker("wide", slots=500), make_job_worker("jobs")
-    reading = MapReaderRun(harness, worker, tmp_path)
-    harness.add_workers(worker, job_worker)
-    for_each, _ = build_for_each(Source.for_result("list"), ConstantStore())
-    gather = {"function": "m:f", "kwargs": {"all": build_argument(Source.for_result("each"), ConstantStore())}}
-    reading.run = submit_run(harness, {"list": call(), "each": call(for_each=for_each, **ITEM), "all": gather})
-    store = ValueStore(tmp_path / "outputs/.values")
-    items = [(n, "x" * (5_000 if n % 400 == 0 else 10)) for n in range(size)]
-    finish_call(harness, worker, "list", output=Encoder(store).encode(items))
-    harness.advance(seconds=1)
-    reading.read_all_pages()
-    done = 0
-    while done < len(harness.dispatches):
-        batch, done = harness.dispatches[done : done + 500], min(len(harness.dispatches), done + 500)
-        reports = [
-            worker.report(item, output=[item.body["args"]["x"], "y" * 500]).reports[0]
-            for item in batch
-            if item.task_name.startswith("each[") and item.task_kind is TaskKind.CALL
-        ]
-        if reports:
-            harness.deliver(ReportBatch(worker=worker.name, instance_id=worker.instance_id, reports=reports))
-        harness.add_workers(worker, job_worker)
-        harness.advance(seconds=1)
-    reference, task = harness.last_dispatch("all").body["kwargs"]["all"]["value"], harness.get_task(reading.run, 1)
-    text, start = "", 0
-    while start is not None:
-        page = harness.transact(partial(build_output_page, task=task, start=start))
-        text, start = text + page.text, page.next
-    assert (reference["task"], reference["value"]) == ("each", sha256(text.encode()).hexdigest())
-    (layer,) = harness.last_dispatch("all").layers
-    write_outputs(reading.site, TaskFiles(layer.manifest), tmp_path / "outputs")
-    assert [item for item, _ in Decoder(store).decode(json.loads(text))] == items

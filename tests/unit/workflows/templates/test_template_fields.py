@@ -99,7 +99,7 @@ TOP: dict[str, Any] = {
     "schedule": {"cron": "0 0 * * *", "zone": "UTC", "except": ["closed"], "params": {"p": "a"}},
     "calendars": {"closed": ["2026-01-01"]}, "defaults": {"limits": ["a"], "timeout": "1h"},
     "on": {"datasets": ["in"], "filter": "true", "key": "'a'", "batch": {"key": "'a'"}, "params": {"p": "a"}},
-    "groups": {"g": {"max": 1}}, "publish": {"to": "a", "files": ["o"]}, "source_paths": ["a"], "returns": ["a"],
+    "groups": {"g": {"max": 1}}, "publish": {"to": "a", "files": ["o"]}, "source_paths": ["a"],
     "finally": ["last"], "workflows": {"sub": {"params": {"q": "a"}, "tasks": {"a": call(group="a")}}},
 }  # fmt: skip
 EVERYTHING = {"workflow": "w", **TOP, "tasks": TASKS}
