@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import pickle
 import subprocess
 import sys
@@ -13,7 +14,9 @@ from types import ModuleType
 import pytest
 
 from warrener.client.function_packages import FunctionPackage
+from warrener.client.uploads import Upload
 from warrener.core.errors import InvalidRequestError
+from warrener.sdk.job import CATALOG_FILE
 
 ETL = """\
 import json, pytest
@@ -21,10 +24,12 @@ from lab.model import fit
 LIMIT = 1
 from datetime import date
 from math import floor
+from warrener import task
 
 def scale(x: "date"):
     return floor(x * LIMIT)
 
+@task
 def used(x):
     import lazy
     return fit(scale(x))
@@ -79,17 +84,17 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Loader]:
     forget()
 
 
-def build(module: ModuleType) -> FunctionPackage:
-    return build_function_package([module.used], entry=Path(module.__file__))
+def build(module: ModuleType) -> Upload:
+    return FunctionPackage(module.used, entry=Path(module.__file__)).build()
 
 
 def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
-    package = build(load()).package
+    package = build(load())
     assert {*package.modules} == {
-        ".origins.json", "etl.py", "lazy.py", "space/dynamic.py", "lab/__init__.py", "lab/model.py", "lab/maths.py",
+        ".catalog.json", ".origins.json", "etl.py", "lazy.py", "space/dynamic.py", "lab/__init__.py", "lab/model.py", "lab/maths.py",
         "lab/templates/report.html",
     }  # fmt: skip
-    assert build(load()).package.digest == package.digest
+    assert build(load()).digest == package.digest
 
 
 @pytest.mark.expensive
@@ -117,9 +122,8 @@ def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
 def test_fingerprint_follows_the_code_that_a_function_uses(
     load: Loader, file: str, old: str, new: str, changes: bool
 ) -> None:
-    before, after = (build(m := load(*edit)).get_job_fields(m.used) for edit in ((), (file, old, new)))
-    assert before["function"] == after["function"] == "etl:used"
-    assert (before["fingerprint"] != after["fingerprint"]) == changes
+    before, after = (json.loads(build(load(*edit)).modules[CATALOG_FILE]) for edit in ((), (file, old, new)))
+    assert (before["fingerprints"]["etl:used"] != after["fingerprints"]["etl:used"]) == changes
 
 
 def test_module_that_was_edited_after_its_import_is_rejected(load: Loader, tmp_path: Path) -> None:
@@ -139,18 +143,14 @@ def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Load
     def inner(x):
         return fit(x)
 
-    built = build_function_package([inner])
-    names = {*built.package.modules}
-    assert {
-        built.get_job_fields(inner)["function"].replace(":", "/"),
-        "lab/maths.py",
-    } <= names
+    package = FunctionPackage(inner)
+    assert {package.name.replace(":", "/"), "lab/maths.py"} <= {*package.build().modules}
 
 
 SCRIPT = """\
 import os
 import settings
-from warrener.client.function_packages import build_function_package
+from warrener.client.function_packages import FunctionPackage
 from warrener.core.errors import InvalidRequestError
 
 LIMIT = 1
@@ -176,7 +176,7 @@ def connects():
 def report(*functions):
     for function in functions:
         try:
-            build_function_package([function])
+            FunctionPackage(function).build()
         except InvalidRequestError as error:
             print(function.__name__, os.path.basename(str(error).partition(" has been")[0]))
 
@@ -210,7 +210,7 @@ def test_pickled_function_reads_the_environment_of_its_job(monkeypatch: pytest.M
     exec("from os import environ\ndef get_key(): return environ['API_KEY']", cell)
     function = cell["get_key"]
     function.__module__ = None
-    files = build_function_package([function]).package.modules
+    files = FunctionPackage(function).build().modules
     (pickled,) = (content for name, content in files.items() if name.startswith("__pickled__/"))
     assert b"hunter22" not in pickled
     monkeypatch.setenv("API_KEY", "the worker's")
