@@ -120,6 +120,7 @@ class FunctionPackage:
         for name, module in modules.items():
             _check_unchanged(name, module)
         self._fingerprints = _Fingerprints(modules, files)
+        self._fingerprints.check_globals(self.name, used)
         sources = data | {name: module.path for name, module in paths.items()}
         origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
         self._files |= files | {name: module.source for name, module in paths.items()}
@@ -395,7 +396,7 @@ class _Fingerprints:
     def __init__(self, modules: Mapping[str, LocalModule], data_files: Mapping[str, bytes]) -> None:
         self._modules = modules
         self.trees = {name: parse_source(module.source) for name, module in modules.items()}
-        self._dump, self._checked = cache(ast.dump), set[frozenset[ast.stmt]]()
+        self._dump = cache(ast.dump)
         # The files include the modules of a package that nothing imports by name.
         is_dynamic = any(_DYNAMIC_IMPORT_PATTERN.search(module.source) for module in modules.values())
         self._data = [
@@ -413,7 +414,10 @@ class _Fingerprints:
         """Return the fingerprint of the modules that a pickled function uses."""
         return self._compute({}, imports)
 
-    def _compute(self, functions: Mapping[str, str], imports: Iterable[str]) -> str:
+    def _select(
+        self, functions: Mapping[str, str], imports: Iterable[str]
+    ) -> tuple[dict[str, list[ast.stmt]], set[str]]:
+        """Return the statements that some functions and imports can reach, and the modules that count entirely."""
         covered, pending = dict[str, list[ast.stmt]](), [*imports]
         for name, tree in self.trees.items():
             if name in functions or any(isinstance(node, ast.ClassDef) for node in tree.body):
@@ -426,19 +430,24 @@ class _Fingerprints:
                 whole.add(name)
                 covered[name] = self.trees[name].body
                 pending += self._modules[name].imports
-        self._check_globals(covered)
+        return covered, whole
+
+    def _compute(self, functions: Mapping[str, str], imports: Iterable[str]) -> str:
+        covered, whole = self._select(functions, imports)
         inert = _INERT_MODULES.difference(self._modules)  # A local module can have the name of a standard one.
         covered |= {name: _drop_unused_imports(covered[name], inert) for name in covered.keys() - whole}
         code = [(name, [*map(self._dump, body)]) for name, body in sorted(covered.items())]
         return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
 
-    def _check_globals(self, covered: Mapping[str, list[ast.stmt]]) -> None:
-        """Raise `InvalidRequestError` if some code reads a variable that has been changed since it was imported."""
+    def check_globals(self, function: str, imports: Iterable[str]) -> None:
+        """Raise `InvalidRequestError` if a function can read a variable that has been changed since it was imported.
+
+        `imports` are the modules that it uses if it is pickled.
+        """
+        module, _, qualname = function.partition(":")
+        covered, _ = self._select({module: qualname.partition(".")[0]}, [*imports, *list_with_parents(module)[:-1]])
         statements = {name: [node for node in body if not _is_main_block(node)] for name, body in covered.items()}
-        if (key := frozenset(node for body in statements.values() for node in body)) in self._checked:
-            return
-        self._checked.add(key)
-        code = JobCode(key)
+        code = JobCode(frozenset(node for body in statements.values() for node in body))
         for name, body in statements.items():
             if (loaded := _get_loaded_module(name)) is None:
                 continue
