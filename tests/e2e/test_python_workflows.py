@@ -62,7 +62,7 @@ def run_as_deployed(client: Client, workflow: Any, params: dict[str, Any]) -> An
     definition = client.prepare(workflow)
     run = client.submit(definition, params)
     run.result(timeout=100)
-    return load_run_result(client, run.id, definition)
+    return load_run_result(client, run.id)
 
 
 def test_script_runs_three_functions_without_a_server(tmp_path: Path) -> None:
@@ -159,11 +159,11 @@ def check(day: date) -> int:
 
 @workflow(schedule="0 2 1 1 *", logical_date="day")
 def load_orders(day: date):
-    load(day)
+    return load(day)
 
 @workflow(on="orders/{day}")
 def check_orders(day: date):
-    check(day)
+    return check(day)
 """
 
 
@@ -174,11 +174,11 @@ def test_commands_accept_python_files(project: Terminal, client: Client) -> None
     assert project.check_output("deploy", "etl.py").count("is deployed as version 1") == 2
     assert not client.deploy(f"{file}:load_orders", dry_run=True).changes
     run = client.get_run(project.submit("etl.py:load_orders", "-p", "day=2026-12-01"))
-    assert run.result(timeout=100) == {"load": "Tuesday"}
+    assert run.result(timeout=100) == "Tuesday"
     wait_until_sync(lambda: client.list_runs(workflow="check_orders").runs, timeout_s=100)
     triggered = client.get_run(client.list_runs(workflow="check_orders").runs[0].id)
     assert triggered.wait(timeout=100).state == "failed"
     file.write_text(ETL.replace("1 // 0", "day.year"))
     project.check_output("rerun", triggered.id, "--with", "etl.py")
-    assert client.get_run("last").result(timeout=100) == {"check": 2026}
+    assert client.get_run("last").result(timeout=100) == 2026
     assert client.submit(examples.add_two, {"n": 1}).result(timeout=100) == 3

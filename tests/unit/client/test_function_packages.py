@@ -91,8 +91,8 @@ def build(module: ModuleType) -> Upload:
 def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
     package = build(load())
     assert {*package.modules} == {
-        ".catalog.json", ".origins.json", "etl.py", "lazy.py", "space/dynamic.py", "lab/__init__.py", "lab/model.py", "lab/maths.py",
-        "lab/templates/report.html",
+        ".catalog.json", ".origins.json", "etl.py", "lazy.py", "space/dynamic.py", "lab/__init__.py", "lab/model.py",
+        "lab/maths.py", "lab/templates/report.html",
     }  # fmt: skip
     assert build(load()).digest == package.digest
 
@@ -214,4 +214,4 @@ def test_pickled_function_reads_the_environment_of_its_job(monkeypatch: pytest.M
     (pickled,) = (content for name, content in files.items() if name.startswith("__pickled__/"))
     assert b"hunter22" not in pickled
     monkeypatch.setenv("API_KEY", "the worker's")
-    assert pickle.loads(pickled.partition(b"\n")[2])[0]() == "the worker's"
+    assert pickle.loads(pickled)[0]() == "the worker's"

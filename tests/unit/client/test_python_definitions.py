@@ -291,7 +291,7 @@ def test_invalid_call_raises_in_the_workflow_function(body: Callable[..., Any], 
 @pytest.mark.parametrize(
     ("body", "options", "message"),
     [
-        (lambda: None, {"defaults": {"retries": -1}}, "example: retries: "),
+        (lambda: None, {"defaults": {"retries": -1}}, "example: retries.count: "),
         (lambda: None, {"defaults": {"memory": "much"}}, "example: memory: "),
         (lambda: None, {"zone": "UTC"}, ".*zone requires a schedule"),
         (lambda *args: None, {}, "parameter args: a workflow cannot take"),
