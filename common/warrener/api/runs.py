@@ -447,6 +447,21 @@ class ArchivedRunView(ResponseModel):
 DryRunAction = Literal["run", "cached", "skip", "fail", "unknown"]
 
 
+class DryRunCall(RequestModel):
+    """A call that the function of a Python workflow would make."""
+
+    name: str = Field(max_length=200)
+    task: dict[str, Json] = Field(description="Its fields, as in a workflow file.")
+    needs: list[str] = Field(default=[], description="The earlier calls whose files it gets.")
+    after: list[str] = Field(default=[], description="The earlier calls on whose results its cache key depends.")
+
+
+class DryRunRequest(SubmitRequest):
+    """A submission whose first run is to be predicted."""
+
+    calls: list[DryRunCall] = Field(default=[], description="For a Python workflow, the calls to predict, in order.")
+
+
 class DryRunTaskView(ResponseModel):
     """What a run would do with one task or map item."""
 
@@ -461,6 +476,7 @@ class DryRunTaskView(ResponseModel):
         description="The upstream task whose new result is the only reason. "
         "If that result turns out to be the same as before, this task is cached after all.",
     )
+    output: Json = Field(default=None, description="The result of a Python workflow's call, if it is cached.")
 
 
 class DryRunView(ResponseModel):
@@ -468,6 +484,9 @@ class DryRunView(ResponseModel):
 
     workflow: LongString
     tasks: ResponseList[DryRunTaskView]
+    stopped_at: LongString | None = Field(
+        default=None, description="Where and why a Python workflow's function could not go on without running a task."
+    )
 
     def count(self, action: DryRunAction) -> int:
         """Return the number of tasks and items with this action."""

@@ -119,3 +119,11 @@ class StartRunRequest(AttributedRequest):
     key: KeyText | None = Field(
         default=None, description="An idempotency key. The same key always returns the same run."
     )
+
+
+class WorkflowStateView(ResponseModel):
+    """What a Python workflow keeps between its runs, in `current_run().state`."""
+
+    workflow: LongString
+    value: Json = Field(default={}, description="The state, in the encoding of the results of functions.")
+    run: LongString | None = Field(default=None, description="The latest run that has used it.")

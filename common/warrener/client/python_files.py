@@ -31,7 +31,7 @@ def list_workflows(path: Path) -> list[WorkflowFunction[..., Any]]:
     Raises:
         InvalidWorkflowError: If the file cannot be imported or has no workflows.
     """
-    module = _import_file(path)
+    module = import_file(path)
     found = [*dict.fromkeys(value for value in vars(module).values() if isinstance(value, WorkflowFunction))]
     if not found:
         raise InvalidWorkflowError([f"{path}: there is no workflow; decorate a top-level function with @workflow"])
@@ -66,7 +66,7 @@ def find_module_file(name: str) -> Path | None:
     return Path(spec.origin) if spec and spec.origin and spec.origin.endswith(".py") else None
 
 
-def _import_file(path: Path) -> ModuleType:
+def import_file(path: Path) -> ModuleType:
     """Import a file afresh, under the name that it has in its package, and make its neighbours importable."""
     read_source_file(path, str(path))
     file = path.absolute()

@@ -68,6 +68,12 @@ class TaskFailure:
     partial_output_location: str = ""
     caller: str = ""
 
+    @property
+    def is_debuggable(self) -> bool:
+        """Whether it is a call of a workflow function that has raised an exception in an importable function."""
+        is_exception = self.task.is_call and self.task.kind == TaskKind.JOB and self.task.cause == FailureCause.ERROR
+        return is_exception and not any(line.startswith('  File "<') for line in self.log_tail)
+
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
@@ -77,7 +83,8 @@ class TaskFailure:
         lines += [f"Files that it wrote: {self.partial_output_location}"] if self.partial_output_location else []
         lines += [f"Called at: {self.caller}"] if self.caller else []
         hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
-        return [*lines, hint] if self.has_log and with_commands else lines
+        hints = [hint, *[f"To debug it: warrener debug {self.run}"] * self.is_debuggable]
+        return [*lines, *hints] if self.has_log and with_commands else lines
 
 
 @dataclass(frozen=True)

@@ -173,7 +173,15 @@ def preview_run(
         workflow.directory, profile=profile, target=target, batch_options=batch_options, read_only=True
     ) as connection:
         definition = connection.client.upload_workflow(workflow, project=options.get("project"))
-        return connection.client.dry_run(definition, workflow.params, target=connection.target, **options)
+        predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)
+        if workflow.function is None:
+            return predict()
+        from warrener.client.dry_runs import preview_calls
+
+        get_state = partial(
+            connection.client.get_workflow_state, workflow.definition.name, project=options.get("project")
+        )
+        return preview_calls(workflow, lambda calls: predict(calls=calls), lambda: get_state().value)
 
 
 def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:

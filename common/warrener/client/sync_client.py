@@ -287,6 +287,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     get_workflow = blocking(_CombinedClientApi.get_workflow)
     start_run = blocking(_CombinedClientApi.start_run)
     deploy = blocking(_CombinedClientApi.deploy)
+    get_workflow_state = blocking(_CombinedClientApi.get_workflow_state)
+    clear_workflow_state = blocking(_CombinedClientApi.clear_workflow_state)
     undeploy = blocking(_CombinedClientApi.undeploy)
     list_schedules = blocking(_CombinedClientApi.list_schedules)
     get_schedule = blocking(_CombinedClientApi.get_schedule)

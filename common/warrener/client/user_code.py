@@ -2,21 +2,35 @@
 
 from __future__ import annotations
 
+import ast
 import inspect
 import os
+import secrets
 import sys
 import sysconfig
+import time
 import traceback
+import uuid
 from collections.abc import Callable
+from datetime import date, datetime
 from functools import cache
 from pathlib import Path
-from types import CodeType, FrameType
+from types import CodeType, FrameType, ModuleType
 from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
 
 _INTERNAL_PREFIXES = (f"{Path(__file__).parents[1]}{os.sep}", "<frozen ", "<string>")
 _LIBRARY_PREFIXES = tuple(f"{sysconfig.get_path(name)}{os.sep}" for name in ("stdlib", "purelib", "platlib"))
+_CLOCKS = (
+    datetime.now, datetime.utcnow, datetime.today, date.today,
+    time.time, time.time_ns, time.monotonic, time.perf_counter,
+)  # fmt: skip
+_RANDOM_SOURCES = (
+    uuid.uuid1, uuid.uuid4, os.urandom,
+    secrets.token_bytes, secrets.token_hex, secrets.token_urlsafe, secrets.choice, secrets.randbelow,
+)  # fmt: skip
+"""The module `random` is not among them, because each run seeds it."""
 
 
 @cache
@@ -65,3 +79,39 @@ def convert_user_error(error: BaseException, filename: str) -> InvalidWorkflowEr
         summary, lines = "".join(lines).strip().replace(prefix, "", 1), []
     details = "".join([*frames.format(), *lines[:-1]])
     return InvalidWorkflowError([f"{location}: {summary}\n{details}".rstrip()])
+
+
+def format_user_traceback(error: BaseException) -> str:
+    """Return the traceback of an exception and of its causes, without the frames of Warrener."""
+    trace = error.__traceback__  # Its first frame is the one that has caught it.
+    pending = [summary := traceback.TracebackException(type(error), error, trace and trace.tb_next)]
+    while pending:
+        item = pending.pop()
+        item.stack[:] = [frame for frame in item.stack if not frame.filename.startswith(_INTERNAL_PREFIXES)]
+        pending += filter(None, (item.__cause__, item.__context__, *(item.exceptions or ())))
+    return "".join(summary.format())
+
+
+def list_replay_warnings(function: Callable[..., Any]) -> list[str]:
+    """Return a warning for each clock or source of randomness in the body of a workflow function."""
+    plain = inspect.unwrap(function)
+    try:
+        lines, first = inspect.getsourcelines(plain)
+        # The block keeps the source of an indented function valid.
+        pending = [*ast.parse("if True:\n " + " ".join(lines)).body[0].body[0].body]  # type: ignore[attr-defined]
+    except (OSError, SyntaxError, AttributeError):
+        return []
+    warnings = list[tuple[int, str]]()
+    while pending:
+        node = pending.pop()
+        pending += () if getattr(node, "decorator_list", None) else ast.iter_child_nodes(node)  # It may be a task.
+        if isinstance(node, ast.Call):
+            top, *attributes = (name := ast.unparse(node.func)).split(".")
+            called = plain.__globals__.get(top)
+            for attribute in attributes:
+                called = getattr(called, attribute, None) if isinstance(called, ModuleType | type) else None
+            if callable(called) and (called in _CLOCKS or called in _RANDOM_SOURCES):
+                advice = "use warrener.now()" if called in _CLOCKS else "call it in a task"
+                line = first + node.lineno - 2
+                warnings.append((line, f"{name}() gives another value when the workflow is replayed; {advice}"))
+    return [f"{format_line(plain.__code__.co_filename, line)}: {text}" for line, text in sorted(warnings)]

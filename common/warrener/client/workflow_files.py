@@ -37,6 +37,8 @@ class LoadedWorkflow:
     """The absolute path of the workflow's directory."""
     params: Mapping[str, Json]
     """The parameter values to submit with the definition."""
+    function: WorkflowFunction[..., Any] | None = None
+    """The decorated function of a Python workflow."""
 
 
 def load_workflow_file(
@@ -170,7 +172,7 @@ def load_python_workflow(
     missing = [] if read_params is None else check_inputs(definition, built.params, is_remote=is_remote)
     if problems := [*check(definition), *missing]:
         raise InvalidWorkflowError(format_problems(problems, builder.locate))
-    return LoadedWorkflow(definition, built.package, directory, built.params)
+    return LoadedWorkflow(definition, built.package, directory, built.params, workflow)
 
 
 def has_driver(definition: Mapping[str, Json]) -> bool:

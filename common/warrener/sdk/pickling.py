@@ -13,6 +13,7 @@ import io
 import os
 import sys
 from collections.abc import Callable
+from types import CodeType
 from typing import Any
 
 from warrener.sdk.conversion import find_object, get_module_name
@@ -37,10 +38,37 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
             if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
                 return find_object, (f"{script}:{item.__qualname__}",)
             reduced = reduce(item)
+            if reduced is NotImplemented and isinstance(item, CodeType):
+                return _restore_code, (self.dispatch_table[CodeType](item)[1], *_get_source(item))
             return super().reducer_override(item) if reduced is NotImplemented else reduced
 
     Pickler(buffer := io.BytesIO(), protocol=5).dump(value)
     return buffer.getvalue()
+
+
+def _get_source(code: CodeType) -> tuple[str, int, list[str]]:
+    """Return a file name for some code that is the same in every process, its first line number, and its lines."""
+    import dis
+    import linecache
+
+    last = max((line for _, line in dis.findlinestarts(code) if line), default=0)
+    lines = linecache.getlines(name := code.co_filename)[code.co_firstlineno - 1 : last]
+    if not (name.startswith("<") and ": " in name):  # Otherwise it has been pickled before.
+        is_file = name.endswith(".py") and "ipykernel" not in name
+        function = getattr(code, "co_qualname", code.co_name).partition(".")[0]
+        name = f"<{name.rpartition('/')[2] if is_file else 'cell'}: {function}>"
+    return name, code.co_firstlineno, lines
+
+
+def _restore_code(fields: tuple[Any, ...], name: str, first: int, lines: list[str]) -> CodeType:
+    """Create a code object, and let tracebacks find its source. Cloudpickle alone would drop the file name."""
+    import linecache
+
+    known = [*linecache.getlines(name)]
+    known += ["\n"] * (first - 1 - len(known))
+    known[first - 1 : first - 1 + len(lines)] = lines
+    linecache.cache[name] = (0, None, known, name)
+    return CodeType(*fields).replace(co_filename=name)
 
 
 def sign(key: str, data: bytes | memoryview) -> bytes:

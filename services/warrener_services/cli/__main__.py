@@ -35,7 +35,7 @@ _COMMON_COMMANDS = (
     "up",
 )
 _MORE_COMMANDS = (
-    "clean", "submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve", "auth",
+    "debug", "clean", "submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve", "auth",
 )  # fmt: skip
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 

@@ -26,6 +26,7 @@ CORE_COMMANDS = {
     "config": "config:config",
     "data": "datasets:data",
     "data.cache": "cache:cache",
+    "debug": "debug:debug",
     "deploy": "deploy:deploy",
     "events": "events:events_group",
     "logs": "tasks:logs",

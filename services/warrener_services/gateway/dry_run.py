@@ -227,7 +227,11 @@ async def predict_tasks(
     """
     dry_run = _DryRun(gateway, run, SiteFileClient(gateway, run.project, run.env_id))
     await _RunPredictor(dry_run, definition, plan).predict()
-    return [DryRunTaskView.from_row(prediction) for prediction in dry_run.listed]
+    has_calls = any(task.policy.is_call for task in plan.tasks)
+    return [
+        DryRunTaskView.from_row(one, output=json.loads(one.output or "null") if has_calls else None)
+        for one in dry_run.listed
+    ]
 
 
 @dataclass(slots=True)
@@ -305,6 +309,8 @@ class _RunPredictor:
             self._upstream, layers = _Upstream(set(), [], []), list[Layer]()
             for n, is_whole, is_direct in self._graph.list_upstream(task.n):
                 outcome = self._outcomes[n]
+                if task.policy.is_call and not is_direct:  # Its workflow function has chosen the files that it gets.
+                    continue
                 if is_whole or outcome.items is None:
                     self._upstream.whole.add(n)
                     layers += (one.layer._replace(is_direct=is_direct) for one in outcome.predictions if one.layer)
@@ -555,7 +561,10 @@ class _RunPredictor:
         blockers = [item for items in after.values() for item in items if item.entry is None]
         found: list[Layer] | _Prediction = body if isinstance(body, _Prediction) else []
         if not isinstance(body, _Prediction) and needs_input_digests(spec, body):
-            found = self._list_layers(task, index, _list_read_paths(task.kind, body))
+            is_function_call = task.policy.is_call and "function" in body  # It gets only the files that it names.
+            found = self._list_layers(
+                task, index, [_ANY_FILE] if is_function_call else _list_read_paths(task.kind, body)
+            )
         if isinstance(found, _Prediction) or blockers:
             task_id = compute_task_id(spec, dry_run.root, self._callers)
             blocker = min([found, *blockers] if isinstance(found, _Prediction) else blockers, key=_is_uncertain)
@@ -629,7 +638,7 @@ class _RunPredictor:
 
     def _may_files_appear(self, task: TaskPlan) -> bool:
         """Return whether a file that no task declares may appear between now and the start of a task."""
-        if self._prefix or self._definition.definition.get("awaits"):
+        if self._prefix or task.policy.is_call or self._definition.definition.get("awaits"):
             return True
         written, upstream = self._definition.definition["tasks"], {one.n for one in self._graph.list_upstream(task.n)}
         return any(

@@ -124,6 +124,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     # Workflows, schedules and code
     "GET /api/v1/workflows": VIEW_PROJECT,
     "GET /api/v1/workflows/{name}": VIEW_PROJECT,
+    "GET /api/v1/workflows/{name}/state": VIEW_PROJECT,
+    "DELETE /api/v1/workflows/{name}/state": MAINTAIN_PROJECT,
     "GET /api/v1/deployments": VIEW_PROJECT,
     "GET /api/v1/deployments/{workflow}": VIEW_PROJECT,
     "GET /api/v1/deployments/{workflow}/occurrences": VIEW_PROJECT,

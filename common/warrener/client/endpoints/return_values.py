@@ -32,7 +32,9 @@ class RunReader(Protocol):
     async def get_task(self, run: str, task: str) -> TaskDetailView: ...
     async def get_output(self, run: str, task: str) -> Json: ...
     async def locate_file(self, run: str, path: str) -> Path | None: ...
-    async def download_file(self, run: str, path: str, destination: Path | str) -> None: ...
+    async def download_file(
+        self, run: str, path: str, destination: Path | str, *, inputs_of: str | None = None
+    ) -> None: ...
 
 
 async def read_run_result(client: RunReader, run: str) -> Any:
@@ -57,6 +59,19 @@ async def read_run_result(client: RunReader, run: str) -> Any:
     if not any(iter_references(node)):
         return _create_decoder(client, ValueStore(VALUES_DIR)).decode(node)
     return await _decode_with_files(client, detail.id, node)
+
+
+async def download_call_arguments(client: RunReader, run: str, call: str, node: Json, directory: Path) -> None:
+    """Download the stored values to which the encoded arguments of a call refer, into the directory of a store.
+
+    Raises:
+        SerializationError: If a value has been cleaned up or changed.
+    """
+    run_blocking, store = client._connection.run_blocking, ValueStore(directory)  # noqa: SLF001
+    references = iter_all_references(node, partial(_open_value, store))
+    while (reference := await run_blocking(lambda: next(references, None))) is not None:
+        await _download(client, run, get_digest(reference), directory, call)
+        await run_blocking(partial(_verify, store, reference))
 
 
 def _create_decoder(client: RunReader, store: ValueStore) -> Decoder:
@@ -103,11 +118,11 @@ def _remove_values(directory: Path, kept: set[str]) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-async def _download(client: RunReader, run: str, digest: str, directory: Path) -> None:
+async def _download(client: RunReader, run: str, digest: str, directory: Path, call: str | None = None) -> None:
     try:
-        await client.download_file(run, f"{VALUES_DIR}/{digest}", directory / digest)
+        await client.download_file(run, f"{VALUES_DIR}/{digest}", directory / digest, inputs_of=call)
     except NotFoundError as error:
-        raise MissingValueError(f"a part of the result is gone; run the workflow again: {error}") from error
+        raise MissingValueError(f"a stored value is gone; run the workflow again: {error}") from error
 
 
 def _verify(store: ValueStore, reference: dict[str, Json]) -> None:

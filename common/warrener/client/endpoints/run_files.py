@@ -84,7 +84,9 @@ class RunFileApi(ClientApiBase):
         is_readable = await self._connection.run_blocking(partial(os.access, local, os.R_OK))
         return local if view.path and is_readable else None
 
-    async def download_file(self, run: str, path: str, destination: Path | str) -> None:
+    async def download_file(
+        self, run: str, path: str, destination: Path | str, *, inputs_of: str | None = None
+    ) -> None:
         """Copy a file, or a directory with everything in it, from the outputs of a run.
 
         Each file appears only when it is complete.
@@ -93,6 +95,7 @@ class RunFileApi(ClientApiBase):
             run: The ID of the run.
             path: The path in the run directory.
             destination: The path of the copy. An existing file is replaced.
+            inputs_of: The name of a Python workflow's call, to copy from the files that it was given instead.
 
         Raises:
             NotFoundError: If the run has no such path, or if it is a symbolic link that leads to no file.
@@ -100,7 +103,7 @@ class RunFileApi(ClientApiBase):
             OSError: If the copy cannot be written.
         """
         destination, blocking = Path(destination), self._connection.run_blocking
-        first = page = await self._get_page(run, path, 0)
+        first = page = await self._get_page(run, path, 0, inputs_of)
         await blocking(
             partial(os.makedirs, destination.parent if first.entries is None else destination, exist_ok=True)
         )
@@ -108,10 +111,10 @@ class RunFileApi(ClientApiBase):
             for name in (entry.name for entry in page.entries):
                 if name in ("", ".", "..") or "/" in name:
                     raise ConflictError(f"the worker has listed the invalid name {name!r} in {path}")
-                await self.download_file(run, posixpath.join(path, name), destination / name)
+                await self.download_file(run, posixpath.join(path, name), destination / name, inputs_of=inputs_of)
             if page.next is None:
                 return
-            page = await self._get_page(run, path, page.next)
+            page = await self._get_page(run, path, page.next, inputs_of)
         with (
             open_directory(os.path.realpath(destination.parent)) as directory,  # noqa: ASYNC240
             open_atomic_writer(directory, destination.name, mode=0o666) as file,
@@ -120,13 +123,15 @@ class RunFileApi(ClientApiBase):
                 return
             await blocking(partial(file.write, b64decode(page.content)))
             while page.next is not None:
-                if (page := await self._get_page(run, path, page.next)).digest != first.digest:
+                if (page := await self._get_page(run, path, page.next, inputs_of)).digest != first.digest:
                     raise ConflictError(f"{path} of run {run} has changed during the download; try again")
                 await blocking(partial(file.write, b64decode(page.content)))
 
-    async def _get_page(self, run: str, path: str, start: int) -> RunFilePageView:
+    async def _get_page(self, run: str, path: str, start: int, inputs_of: str | None = None) -> RunFilePageView:
         while True:  # The gateway waits for several seconds before it returns a pending page.
-            page = await self._get(RunFilePageView, build_path("runs", run, "file-pages"), path=path, start=start)
+            page = await self._get(
+                RunFilePageView, build_path("runs", run, "file-pages"), path=path, start=start, inputs_of=inputs_of
+            )
             if not page.is_pending:
                 return page
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import time
 from abc import ABC, abstractmethod
@@ -16,6 +17,7 @@ from warrener.api.runs import (
     ArchivedRunView,
     BulkCommandResult,
     ChangedInputs,
+    DryRunCall,
     DryRunView,
     RunCommandResponse,
     RunDetailView,
@@ -181,12 +183,14 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         *,
         force: bool = False,
         owner: str | None = None,
+        calls: Sequence[DryRunCall] = (),
         **extra: Any,
     ) -> DryRunView:
         """Return which tasks of a run would run and why, and which are cached. Nothing is run or stored.
 
         The arguments are the same as for `submit`. A job worker reads the input files, which can take a while if
-        large ones have changed.
+        large ones have changed. For a Python workflow, the result covers only the given `calls` of its function;
+        `warrener run --dry-run` finds these.
 
         Raises:
             InvalidWorkflowError: If the workflow or an argument is invalid.
@@ -197,6 +201,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         params = params if traced is None else traced.params
         run_request = build_run_request(params, force=force, **extra)
         submission = build_submission(workflow, owner=owner or self._run_owner, runs=[run_request])
+        if calls:
+            body = json.loads(submission.body) | {"calls": [call.model_dump() for call in calls]}
+            submission = replace(submission, body=body)
         return await self._send(DryRunView, replace(submission, path="/dry-runs", timeout_s=LARGE_TIMEOUT_S))
 
     async def get_run(self, run: str) -> RunHandle:

@@ -16,7 +16,7 @@ from warrener.api.schedules import (
     ScheduleOccurrencePage,
     ScheduleView,
 )
-from warrener.api.workflows import WorkflowDetailView, WorkflowPage
+from warrener.api.workflows import WorkflowDetailView, WorkflowPage, WorkflowStateView
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.uploads import ANY_PARAMS, UploadApi
 from warrener.client.requests import HttpRequest, as_dict, build_path, load_definition
@@ -56,6 +56,20 @@ class ScheduleApi(UploadApi):
         """
         path = build_path("deployments", workflow)
         return await self._send(ScheduleView, HttpRequest("DELETE", path, {"by": self._owner, "project": project}))
+
+    async def get_workflow_state(self, workflow: str, *, project: str | None = None) -> WorkflowStateView:
+        """Return what a Python workflow keeps between its runs. It is empty if no run has saved anything."""
+        return await self._get(WorkflowStateView, build_path("workflows", workflow, "state"), project=project)
+
+    async def clear_workflow_state(self, workflow: str, *, project: str | None = None) -> WorkflowStateView:
+        """Empty the state of a Python workflow, and return what it was.
+
+        Raises:
+            NotFoundError: If no run of the workflow has used a state.
+            ConflictError: If a run is using it.
+        """
+        path = build_path("workflows", workflow, "state")
+        return await self._send(WorkflowStateView, HttpRequest("DELETE", path, {"project": project}, idempotent=False))
 
     async def list_schedules(
         self, *, project: str | None = None, after: str = "", limit: int = MAX_PAGE_SIZE

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import bindparam, select, update
 
 from warrener.core.ids import RunId
 from warrener.db.queries.base import BaseQueries
@@ -29,3 +29,8 @@ class DriverQueries(BaseQueries):
         columns = workflow_states.c
         query = select(workflow_states).where(columns.project == project, columns.workflow == workflow)
         return self._fetch_first(WorkflowStateRow, query)
+
+    def clear_state(self, state: WorkflowStateRow) -> bool:
+        """Empty the state of a workflow at once, unless another run has claimed it. Return whether that was done."""
+        is_same = (workflow_states.c[name] == getattr(state, name) for name in ("project", "workflow", "holder"))
+        return bool(self._connection.execute(update(workflow_states).where(*is_same).values(value="{}")).rowcount)

@@ -24,7 +24,7 @@ from warrener_services.cli.commands.submit import (
     print_schedule_hint,
     print_submitted_run,
 )
-from warrener_services.cli.formatting.terminal import format_block, format_one_line, print_json
+from warrener_services.cli.formatting.terminal import format_block, format_one_line, print_json, print_line
 from warrener_services.cli.options import (
     BatchOptionsOption,
     CodeDirOption,
@@ -71,6 +71,9 @@ def run(
     dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show which tasks would run, and why.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Start a new run, and ignore cached results.")] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the run's ID, and do not wait.")] = False,
+    in_process: Annotated[
+        bool, typer.Option("--in-process", help="Call a Python workflow and its tasks directly, for debugging.")
+    ] = False,
     target: TargetOption = None,
     batch_options: BatchOptionsOption = None,
     profile: ProfileOption = None,
@@ -93,6 +96,12 @@ def run(
     """
     from warrener.client.embedded import is_target_remote, start_early
 
+    if in_process:
+        if dry_run or detach or as_json or target or code_dir:
+            raise InvalidRequestError(
+                "--in-process cannot be combined with --dry-run, --detach, --json, --target or --dir"
+            )
+        raise typer.Exit(_run_in_process(file, param or [], params))
     # The server loads its modules while this process loads the workflow. It resumes runs, which a dry run must not do.
     if not dry_run and (path := Path(file)).is_file():
         ctx.with_resource(start_early(path.absolute().parent, profile=profile, slots=jobs, target=target))
@@ -130,6 +139,29 @@ def run(
         print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
         return
     raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet))
+
+
+def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> int:
+    """Call a Python workflow without a server, and return the exit code."""
+    from warrener.client.python_definitions import DefinitionBuilder
+    from warrener.client.python_runs import run_in_process
+    from warrener.client.user_code import format_user_traceback
+    from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, split_workflow_name
+    from warrener_services.cli.input_parsing import read_params
+
+    path, name = split_workflow_name(file)
+    if path.suffix != PYTHON_SUFFIX:
+        raise InvalidRequestError(f"--in-process needs a Python workflow, but {file} is not one")
+    builder = DefinitionBuilder(workflow := find_python_workflow(path, name))
+    arguments = builder.to_arguments(read_params(builder.declare_params(), pairs, params_file))
+    try:
+        value = run_in_process(workflow, (), arguments)
+    except Exception as error:  # noqa: BLE001 - the user's code can raise anything
+        sys.stderr.write(format_user_traceback(error))
+        return 1
+    for label, text in _format_value(value).items():
+        print_line(f"{label}:\n{text}" if "\n" in text else f"{label}: {text}")
+    return 0
 
 
 def _show_dry_run(workflow: LoadedWorkflow, profile: str | None, options: dict[str, Any], *, as_json: bool) -> None:
@@ -176,6 +208,10 @@ def _format_return_value(done: FinishedRun, workflow: LoadedWorkflow) -> dict[st
         value = load_run_result(done.client, done.id) if done.summary.has_succeeded else None
     except (SerializationError, WarrenerError) as error:  # The run has succeeded nevertheless.
         return {"Returned": f"a value that cannot be shown ({format_one_line(str(error), 400)})"}
+    return _format_value(value)
+
+
+def _format_value(value: object) -> dict[str, str]:
     short = reprlib.Repr()
     short.maxstring = short.maxother = 400
     short.maxlist = short.maxtuple = short.maxdict = short.maxset = 20

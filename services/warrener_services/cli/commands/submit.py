@@ -204,6 +204,8 @@ def validate(
     """Check a workflow file for errors without submitting it.
 
     Every problem is reported with its line. If the gateway is reachable, targets and limits are checked too.
+
+    A Python workflow is imported, but not called. Clocks and random IDs in its body get a warning.
     """
     if schema:
         from warrener.workflows.spec.json_schema import build_json_schema
@@ -213,6 +215,7 @@ def validate(
     if file is None:
         raise typer.BadParameter("specify a workflow FILE, or --schema")
 
+    from warrener.client.workflow_files import has_driver
     from warrener.workflows.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
@@ -228,23 +231,26 @@ def validate(
         rule = serialize_schedule(definition.definition)
         for warning in iter_schedule_warnings(definition.definition, load_schedule(rule)) if rule else ():
             print_stderr(f"warning: schedule: {warning}")
-        tasks = definition.task_names
+        is_python = has_driver(definition.definition)
+        tasks = [] if is_python else definition.task_names
         required = [name for name, declared in definition.params.items() if declared.required]
         summaries.append({"workflow": definition.name, "tasks": tasks, "required": required})
         if not as_json:
-            print_line(
-                f"{file} is valid: workflow {definition.name}, {len(tasks)} task{'' if len(tasks) == 1 else 's'}."
-            )
+            size = "" if is_python else f", {len(tasks)} task{'' if len(tasks) == 1 else 's'}"
+            print_line(f"{file} is valid: workflow {definition.name}{size}.")
         if required and not as_json:
             print_line(f"Required parameters: {' '.join(f'-p {name}=…' for name in required)}")
     if as_json:
         print_json({"problems": [], **(summaries[0] if len(summaries) == 1 else {"workflows": summaries})})
+    elif has_driver(definitions[0].definition):
+        print_line("Only signatures and options were checked. To see the calls: warrener run --dry-run")
 
 
 def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[WorkflowDefinition]:
     """Return the valid workflows of a file, or raise `InvalidWorkflowError` with the problems of all of them."""
     from warrener.client.endpoints.uploads import SubmissionCodeAndValues
     from warrener.client.requests import is_python_workflow
+    from warrener.client.user_code import list_replay_warnings
     from warrener.client.workflow_files import find_python_workflows, load_python_workflow, split_workflow_name
     from warrener_services.cli.input_parsing import read_definition, read_params
 
@@ -265,6 +271,8 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
                     overrides=attachments.workflow_fields,
                 )
             definitions.append(loaded.definition)
+            for warning in list_replay_warnings(workflow.function):
+                print_stderr(f"warning: {warning}")
         except InvalidWorkflowError as error:
             problems += error.problems
     if problems:

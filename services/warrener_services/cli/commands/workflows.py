@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Annotated, Any
@@ -83,6 +84,27 @@ def show(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, a
     with open_client() as client:
         view = client.get_schedule(workflow, project=project)
     print_json(view) if as_json else print_schedule(view)
+
+
+@workflows.command()
+def state(
+    workflow: Annotated[str, typer.Argument(metavar="WORKFLOW", help="The name of a Python workflow.")],
+    *,
+    clear: Annotated[bool, typer.Option("--clear", help="Empty the state, and show what it was.")] = False,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show or clear what a Python workflow keeps between its runs.
+
+    Example: warrener workflows state sync_orders
+    """
+    from warrener.sdk.encoding import to_readable
+
+    with open_client() as client:
+        view = (client.clear_workflow_state if clear else client.get_workflow_state)(workflow, project=project)
+    text = json.dumps(to_readable(view.value), ensure_ascii=False, indent=2)
+    text = f"Cleared the state of {workflow}. It was: {text}" if clear else text
+    print_result(view, text if view.run else f"No run of a workflow {workflow} has used a state.", as_json=as_json)
 
 
 @schedules.command("next")

@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Sequence
+from dataclasses import replace
 
-from warrener.api.runs import DryRunView, SubmitRequest
-from warrener.core.errors import ConflictError
+from warrener.api.runs import DryRunCall, DryRunRequest, DryRunView
+from warrener.core.errors import ConflictError, InvalidRequestError
+from warrener.core.json_utils import dump_json
+from warrener.core.validation_messages import format_path
+from warrener.messages.turns import SHARED_FIELDS
 from warrener.workflows import targets_config
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.plan import RunPlan
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.templates.compiler import estimate_parse_time_s
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.permissions import current_access
@@ -26,7 +32,7 @@ _MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 
 @router.post("/dry-runs", tags=["runs"], summary="Predict which tasks would run")
-async def dry_run(request: SubmitRequest, gateway: GatewayDep) -> DryRunView:
+async def dry_run(request: DryRunRequest, gateway: GatewayDep) -> DryRunView:
     """Validate a submission as `POST /runs` does, and say which tasks of its first run would run, and why.
 
     Nothing is run or stored. A job worker reads the input files, which can take a while if large ones have changed.
@@ -37,19 +43,48 @@ async def dry_run(request: SubmitRequest, gateway: GatewayDep) -> DryRunView:
 
 
 async def _plan_submission(
-    request: SubmitRequest, project: str, gateway: GatewayContext
+    request: DryRunRequest, project: str, gateway: GatewayContext
 ) -> tuple[ValidatedSubmission, WorkflowDefinition, RunPlan]:
     """Validate a submission, and plan its first run as a scheduler would."""
-    submission = await validate_submission(gateway, project, request.model_dump_json(exclude_unset=True).encode())
+    body = request.model_dump_json(exclude_unset=True, exclude={"calls"}).encode()
+    submission = await validate_submission(gateway, project, body)
     await enforce_policies(gateway, submission)
     text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
     if len(text) > _MAX_PLAN_CHARS or estimate_parse_time_s(text) > 1:
         raise ConflictError("the workflow would be accepted, but it is too large to predict its execution")
     definition = await asyncio.to_thread(WorkflowDefinition.load_stored, text)
-    planned = await asyncio.to_thread(
-        lambda: targets_config.apply_targets(
-            apply_task_classes(definition.plan(json.loads(run.params), run=get_run_context(run)), files.scheduling),
-            files.targets,
+
+    def plan() -> RunPlan:
+        planned = definition.plan(json.loads(run.params), run=get_run_context(run))
+        if any(task.policy.is_driver for task in planned.tasks):
+            planned = _plan_calls(definition, planned, request.calls)
+        return targets_config.apply_targets(apply_task_classes(planned, files.scheduling), files.targets)
+
+    return submission, definition, await asyncio.to_thread(plan)
+
+
+def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[DryRunCall]) -> RunPlan:
+    """Return a plan with the calls of a Python workflow in place of its tasks. Each is planned as a scheduler would."""
+    header = {name: value for name, value in definition.definition.items() if name in SHARED_FIELDS}
+    tasks, budget = dict[str, TaskPlan](), TemplateCostBudget()
+    for call in calls:
+        if call.name in tasks or "needs" in call.task or "for_each" in call.task or "workflow" in call.task:
+            raise InvalidRequestError(f"calls: {call.name} is not a valid call")
+        one = WorkflowDefinition.parse(
+            {**header, "tasks": {"call": call.task}},
+            locate=lambda path, name=call.name: format_path((name, *path[2:])),  # type: ignore[misc]
+            add_converters=False,
         )
-    )
-    return submission, definition, planned
+        task, *builders = one.plan({}, run=plan.run, eval_budget=budget).tasks
+        spec = {**task.spec, "task": call.name} if task.is_unresolved else task.spec
+        for builder in builders:
+            spec["task_numbers"] = {builder.name: tasks.setdefault(builder.name, replace(builder, n=len(tasks))).n}
+        after = [name for name in call.after if name in tasks]
+        if after and "cache" in spec.get("data", ()):
+            spec["data"] = {**spec["data"], "cache": {**spec["data"]["cache"], "after": after}}
+        needs = {tasks[name].n for name in (*call.needs, *after, *(one.name for one in builders)) if name in tasks}
+        tasks[call.name] = replace(
+            task, n=len(tasks), name=call.name, needs=tuple(sorted(needs)), conditions={}, spec=spec,
+            spec_json=dump_json(spec), policy=task.policy.model_copy(update={"is_call": True}),
+        )  # fmt: skip
+    return replace(plan, tasks=tuple(tasks.values()))

@@ -21,7 +21,7 @@ from warrener.messages.files import Layer
 from warrener.messages.run_files import MAX_PATH_LENGTH, RunFileResponse
 from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import find_run
+from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.site_files import SiteFileClient
 
@@ -68,9 +68,13 @@ async def get_file_page(
     ],
     gateway: GatewayDep,
     start: Annotated[int, Query(ge=0, le=2**50, description="Pass `next` from the previous page.")] = 0,
+    inputs_of: Annotated[
+        str | None, Query(max_length=200, description="Read the files that this call of a Python workflow was given.")
+    ] = None,
 ) -> RunFilePageView:
     """Return a part of one of the run's files, or some of the entries of a directory."""
-    page = await (await _open_run(gateway, run)).read(path, start, wait=False)
+    reader = await (_open_run(gateway, run) if inputs_of is None else _open_inputs(gateway, run, inputs_of))
+    page = await reader.read(path, start, wait=False)
     return RunFilePageView(**page.model_dump(include={*RunFilePageView.model_fields}))
 
 
@@ -111,6 +115,12 @@ class _RunReader:
         if page.error:
             raise NotFoundError(f"{path or 'the directory'} of run {self.run.id} cannot be read: {page.error}")
         return page
+
+
+async def _open_inputs(gateway: GatewayContext, run: str, name: str) -> _RunReader:
+    row, task = await gateway.read(lambda tx: find_task(tx, run, name))
+    call = task.wait_state.call
+    return _RunReader(gateway, row, [Layer(task.n, call.manifest)] if call and call.manifest else [])
 
 
 async def _open_run(gateway: GatewayContext, run: str) -> _RunReader:

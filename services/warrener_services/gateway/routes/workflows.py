@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import json
 from typing import Annotated
 
 from fastapi import Path, Query
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
-from warrener.api.workflows import StartRunRequest, WorkflowDetailView, WorkflowPage
+from warrener.api.workflows import StartRunRequest, WorkflowDetailView, WorkflowPage, WorkflowStateView
+from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage
+from warrener.db.base import Transaction
 from warrener_services.gateway import workflows
+from warrener_services.gateway.audit import set_audit_workflow
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
 router = create_router(prefix="/workflows", tags=["workflows"])
@@ -62,3 +66,26 @@ async def start_run(
     The run belongs to the caller. Only for the built-in administrator, it gets the owner of its source.
     """
     return await workflows.start_run(gateway, project, name, request)
+
+
+@router.get("/{name}/state", summary="Get the state of a Python workflow")
+async def get_workflow_state(name: _NameParam, project: ProjectDep, gateway: GatewayDep) -> WorkflowStateView:
+    """Return what a workflow keeps between its runs. It is empty if no run has saved anything."""
+    row = await gateway.read(lambda tx: tx.drivers.get_state(project, name))
+    return WorkflowStateView(workflow=name, value=json.loads(row.value) if row else {}, run=row and row.holder)
+
+
+@router.delete("/{name}/state", summary="Clear the state of a Python workflow")
+async def clear_workflow_state(name: _NameParam, project: ProjectDep, gateway: GatewayDep) -> WorkflowStateView:
+    """Empty a workflow's state, and return what it was. The request fails while a run is using the state."""
+
+    def clear(tx: Transaction) -> WorkflowStateView:
+        if (row := tx.drivers.get_state(project, name)) is None:
+            raise NotFoundError(f"no run of a workflow {name} has used a state")
+        holder = tx.runs.load([row.holder]).get(row.holder)
+        if (holder is not None and not holder.is_finished) or not tx.drivers.clear_state(row):
+            raise ConflictError(f"run {row.holder} is using the state of {name}; wait for it to end, or cancel it")
+        return WorkflowStateView(workflow=name, value=json.loads(row.value), run=row.holder)
+
+    set_audit_workflow(name)
+    return await gateway.write(clear)

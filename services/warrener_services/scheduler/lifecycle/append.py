@@ -26,6 +26,7 @@ from warrener.core.validation_messages import format_path
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.events.workflow_links import list_run_windows, validate_run_windows
+from warrener.messages.turns import SHARED_FIELDS
 from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.generated_tasks import add_generated_tasks
@@ -42,8 +43,6 @@ from warrener_services.scheduler.lifecycle.successors import is_joining
 from warrener_services.scheduler.state.run_times import get_planned_duration_s
 from warrener_services.scheduler.tick.tick import Tick
 
-_SHARED_FIELDS = ("workflow", "code", "directory", "directory_inode", "max_parallel", "task_class", "site", "defaults")
-"""The top-level fields of a run's definition that apply to the tasks of its driver."""
 _CONTROL_FIELDS = frozenset(
     {"needs", "for_each", "repeat", "generates_tasks", "abort_on", "switch", "workflow", "driver", "is_driver"}
 )
@@ -61,7 +60,7 @@ class CallAppender:
         self._tick, self._run, self._next = tick, run, tick.get_last_task_number(run.id) + 1
         self._rows, self._edges = dict[int, TaskRow](), list[DependencyEdge]()
         definition = json.loads(tick.runs.get_definition(run.digest) or "{}")
-        self._header = {name: definition[name] for name in _SHARED_FIELDS if name in definition}
+        self._header = {name: definition[name] for name in SHARED_FIELDS if name in definition}
         self._builders: dict[str, TaskRow] = {}
 
     def add(
