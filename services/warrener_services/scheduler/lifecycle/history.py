@@ -89,7 +89,10 @@ def resume_driver(tick: Tick, driver: TaskRow) -> bool:
 def end_history(tick: Tick, driver: TaskRow) -> None:
     """Delete the history of a driver that has ended, and stop the calls that it has left if it has crashed."""
     state = get_driver_state(driver)
-    tick.changes.drivers.ended.append(driver.run)
+    changes = tick.changes.drivers
+    changes.ended.append(driver.run)
+    # On PostgreSQL, the deletion does not see the rows that the same tick inserts.
+    changes.entries[:] = [row for row in changes.entries if row.run != driver.run]
     if driver.state is TaskState.FAILED and state.calls > state.ends:
         action: CommandAction = "cancel" if state.is_cancelled else "halt"
         tick.add_command(driver.run, action, "the workflow function has failed", CANCEL_ALL_DETAIL)
