@@ -4,6 +4,7 @@ This package exports the public Python API:
 
     from warrener import task, workflow     # write workflows as Python functions, with `shell` for commands
     from warrener import Client             # submit workflows and monitor their runs
+    from warrener import Executor           # run any function on a cluster, with `concurrent.futures`
     from warrener import Worker             # register functions for `call` tasks
 
 The public exceptions, such as `InvalidWorkflowError`, are exported too. Each name is imported lazily, on first use.
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
         WarrenerError,
     )
     from warrener.sdk.decorators import shell, task, workflow
+    from warrener.sdk.executor import Executor
     from warrener.sdk.futures import CancelledError, Future, approve, as_completed, current_run, now, sleep, wait_for
     from warrener.sdk.options import Dataset, File
     from warrener.sdk.progress import last_progress, progress
@@ -48,6 +50,7 @@ __all__ = [
     "ClientClosedError",
     "ConflictError",
     "Dataset",
+    "Executor",
     "File",
     "ForbiddenError",
     "Future",
@@ -81,6 +84,7 @@ __all__ = [
 _EXPORT_MODULES = {
     "AsyncClient": "warrener.client.async_client",
     "Client": "warrener.client.sync_client",
+    "Executor": "warrener.sdk.executor",
     "RunRequest": "warrener.api.runs",
     "Worker": "warrener.worker.functions.worker",
     **dict.fromkeys(("shell", "task", "workflow"), "warrener.sdk.decorators"),

@@ -19,7 +19,6 @@ import pytest
 from tests.support.sampling import case_count
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
-from warrener.client.blocking_function_calls import RemoteExecutor
 from warrener.core.errors import FailureCause, GatewayUnavailableError, InvalidWorkflowError
 
 ROOT = Path(__file__).parents[2]
@@ -200,28 +199,6 @@ def test_threads_can_share_client(client: Client) -> None:
     for thread in threads:
         thread.join()
     assert totals == {n: 1225 + 50 * n for n in range(8)}
-
-
-def test_remote_executor_supports_map_submit_and_shutdown(
-    client: Client, up: UpProcess, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.syspath_prepend(up.directory)
-    import sums  # type: ignore[import-not-found]
-
-    with client.create_executor() as pool:
-        assert isinstance(pool, RemoteExecutor)
-        assert list(pool.map(sums.add, range(5), range(5))) == [0, 2, 4, 6, 8]
-        assert pool.submit("sums.add", a=1).result(60) == 1
-        last = pool.submit(sums.add, 2, b=3)
-    assert last.done()
-    with pytest.raises(RuntimeError, match="after shutdown"):
-        pool.submit(sums.add, 1)
-    pool = client.create_executor()
-    stuck = pool.submit(sums.wait_for, "stuck")
-    wait_until_sync((up.directory / "stuck.begun").exists)
-    pool.shutdown(cancel_futures=True)
-    assert stuck.cancelled()
-    wait_until_sync((up.directory / "stuck.stopped").exists)
 
 
 async def test_async_client_calls_are_awaitable(up: UpProcess) -> None:

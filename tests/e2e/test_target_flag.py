@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import executor_uses
 from tests.support.account import get_ordinary_account
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
@@ -104,6 +105,13 @@ def test_variant_calling_gives_the_same_results_on_every_target(project: Project
     assert [line.split()[1] for line in results[0] if line[0] != "#"] == ["548", "1294", "505", "1344"]
     assert results == [results[0]] * 4
     assert sorted(path.name[0] for path in (project.remote_home / "warrener-jobs").iterdir()) == ["1", "2"]
+
+
+def test_executor_runs_any_callable_on_the_cluster(project: Project) -> None:
+    (project.directory / "helper.py").write_text("def triple(n):\n    return 3 * n\n")
+    shutil.copy(executor_uses.__file__, project.directory / "uses.py")
+    python = get_ordinary_account().python  # SciPy's own functions are sent by name, so the cluster needs it too.
+    project.run(python, "uses.py", CLUSTER, WARRENER_TARGET_PYTHON=str(python))
 
 
 def test_slurm_job_gets_the_variables_of_its_own_command(project: Project) -> None:

@@ -9,6 +9,8 @@ EXCEPTIONS = {
     "warrener.replay": "It is an app that users start by its module name.",
     "warrener.targets.fork_server": "It is started as a separate process.",
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
+    "warrener.client.executor_runs": "`warrener.Executor` imports it by name.",
+    "warrener.client.driven_runs": "`warrener.Executor` uses it too, through a module that it imports by name.",
     "warrener.targets.container_runner": "The runner imports it as a top-level module.",
     "warrener.db.migrations.env": "Alembic loads it.",
     "warrener.db.backup": "Only the `db` package knows the database products.",

@@ -225,6 +225,9 @@ class TaskDetailView(TaskView):
     )
     cached_from: LongString | None = Field(default=None, description="The run that computed its cached result.")
     output: Json = None
+    exception: Json = Field(
+        default=None, description="The encoded exception of a failed function that a program has sent with `drive`."
+    )
     output_length: Int64 | None = Field(
         default=None,
         description="The total length of the items' outputs in characters, if they are too long to return.",

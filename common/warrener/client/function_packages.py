@@ -25,7 +25,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -90,8 +90,10 @@ class FunctionPackage:
 
     Args:
         function: A workflow or a plain function. A job calls whatever its module has under its name.
+            With None, the package has only the `imports`.
         entry: The workflow's file, if it has one.
         directory: The workflow's directory. The default is that of `entry`, or the current one.
+        imports: The names of further modules to include, if they are local.
 
     Attributes:
         name: The field `function` of a job that calls it.
@@ -100,16 +102,18 @@ class FunctionPackage:
         InvalidRequestError: If the function cannot be packaged, or if a file has changed since it was imported.
     """
 
-    def __init__(self, function: Function, *, entry: Path | None = None, directory: Path | None = None) -> None:
+    def __init__(
+        self, function: Function | None, *,
+        entry: Path | None = None, directory: Path | None = None, imports: Iterable[str] = (),
+    ) -> None:  # fmt: skip
         directory = directory or (Path.cwd() if entry is None else entry.absolute().parent)
-        name, self._files, used = _get_import_name(function), dict[str, bytes](), set[str]()
+        name, self._files, used = function and _get_import_name(function), dict[str, bytes](), {*imports}
         locate = cache(partial(_locate_module, directory if entry is None else entry.absolute().parent))
-        start = dict(_iter_start_files([function] if name else [], entry, locate))
-        if name is None:
-            content, used = _pickle(function)
-            file = f"{get_python_tag()}_f{hashlib.sha256(content).hexdigest()}"
-            name, self._files[f"{PICKLED_MODULE}/{file}"] = f"{PICKLED_MODULE}:{file}", content
-        self.name = name
+        start = dict(_iter_start_files([function] if function and name else [], entry, locate))
+        if function and name is None:
+            name, content, pickled = pickle_function(function)
+            self._files[name.replace(":", "/")], used = content, used | pickled
+        self.name = name or ""
         try:
             self._modules = modules = find_modules(start, locate, used)
             data = dict(_iter_package_files(modules, directory))
@@ -125,6 +129,11 @@ class FunctionPackage:
         origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
         self._files |= files | {name: module.source for name, module in paths.items()}
         self._files[ORIGINS_FILE] = json.dumps(origins).encode()
+
+    @cached_property
+    def fingerprint(self) -> str:
+        """The digest of all modules, which is the field `fingerprint` of a pickled function."""
+        return self._fingerprints.for_imports(self._modules)
 
     def list_decorated(self) -> list[DecoratedFunction[..., Any]]:
         """Return the tasks and workflows at the top level of the packaged modules that have been imported."""
@@ -150,7 +159,7 @@ class FunctionPackage:
             if isinstance(node, _FUNCTION_NODES) and node.decorator_list
         )
         fingerprints = {name: self._fingerprints.for_name(name) for name in decorated}
-        fingerprints[""] = self._fingerprints.for_imports(self._modules)
+        fingerprints[""] = self.fingerprint
         catalog = json.dumps({"fingerprints": fingerprints, "software": software or {}}, sort_keys=True).encode()
         files = self._files | {CATALOG_FILE: catalog} | (constants.files if constants else {})
         return Upload.from_contents(files, python=f"{socket.gethostname()}:{sys.executable}")
@@ -346,8 +355,12 @@ def _iter_functions(module: types.ModuleType) -> Iterator[types.FunctionType]:
 # ── Functions without a file ─────────────────────────────────────────────────────────────────────────────────
 
 
-def _pickle(function: Function) -> tuple[bytes, set[str]]:
-    """Pickle a function with the classes that its values may have. Also return the modules that it needs."""
+def pickle_function(function: Function) -> tuple[str, bytes, frozenset[str]]:
+    """Pickle a function with the classes that its values may have.
+
+    Returns:
+        Its name for a job, the content of the file with that name, and the modules that it needs.
+    """
     used, script = set[str](), get_module_name("__main__")
 
     def reduce(item: Any) -> Any:
@@ -361,6 +374,8 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
             and "<" not in item.__qualname__
         ):
             used.add(item.__module__ or "")  # It is pickled by reference.
+        elif isinstance(item, type) and item.__module__ == "__main__" and "<" not in item.__qualname__:
+            used.add(script)
         elif isinstance(item, DecoratedFunction):
             used.add(item.__module__)
         return NotImplemented
@@ -373,12 +388,14 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
                 dump(item)
                 classes[name] = item
     try:
-        return dump((function, classes)), used
+        content = dump((function, classes))
     except Exception as error:
+        function = function.func if isinstance(function, partial) else function
         raise InvalidRequestError(
             f"the function {getattr(function, '__name__', function)} cannot be sent to a worker: {error}; create "
             "connections, locks and open files inside the function, or move the function to a module"
         ) from error
+    return f"{PICKLED_MODULE}:{get_python_tag()}_f{hashlib.sha256(content).hexdigest()}", content, frozenset(used)
 
 
 # ── Fingerprints for the result cache ────────────────────────────────────────────────────────────────────────

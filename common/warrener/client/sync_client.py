@@ -45,7 +45,7 @@ from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
-    from warrener.client.blocking_function_calls import FunctionCallThread, RemoteExecutor
+    from warrener.client.blocking_function_calls import FunctionCallThread
     from warrener.client.workflow_files import LoadedWorkflow
 
 
@@ -355,15 +355,6 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
         remote_function = RemoteFunction.create(function, once=once, task=task)
         return self._get_call_thread().map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)
-
-    def create_executor(self, *, once: bool = False, task: Mapping[str, Any] | None = None) -> RemoteExecutor:
-        """Return a `concurrent.futures.Executor` that runs functions on users' own workers.
-
-        `once` and `task` apply to every call, and have the same meaning as in `call`.
-        """
-        from warrener.client.blocking_function_calls import RemoteExecutor
-
-        return RemoteExecutor(self._get_call_thread(), once=once, task=task)
 
     def _get_call_thread(self) -> FunctionCallThread:
         from warrener.client.blocking_function_calls import FunctionCallThread

@@ -155,6 +155,7 @@ class TaskWaitState:
         merged_inputs: The combination of the manifests of its upstream tasks, if they are too many for a dispatch.
         merged_outputs: For a large map, the combination of the manifests of its items.
         call: For a call of a workflow function, what identifies it and which files it gets.
+        exception: For a failed function that an outside program has added, its exception as JSON.
         driver: For a driver, its progress.
     """
 
@@ -184,6 +185,7 @@ class TaskWaitState:
     merged_inputs: MergedManifest | None = None
     merged_outputs: MergedManifest | None = None
     call: CallState | None = None
+    exception: str | None = None
     driver: DriverState | None = None
 
     @property

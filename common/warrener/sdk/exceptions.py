@@ -51,10 +51,12 @@ def _create(cls: Any, args: tuple[Any, ...]) -> Any:
     return error
 
 
-def build_exception(end: Mapping[str, Any], command: str, pickle_key: str) -> BaseException:
+def build_exception(
+    end: Mapping[str, Any], command: str, pickle_key: str, *, is_trusted: bool = False
+) -> BaseException:
     """Return the exception for the `CallEnd` of a call that has failed. `command` is its script, if it has one."""
     cause, message, encoded = end.get("cause"), str(end.get("message")), end.get("exception")
-    if isinstance(encoded, dict) and (error := _decode(encoded, pickle_key)) is not None:
+    if isinstance(encoded, dict) and (error := _decode(encoded, pickle_key, is_trusted=is_trusted)) is not None:
         note = f"\nIt was raised by the task {end['name']}:\n{encoded.get('traceback')}".rstrip()
         vars(error)["__notes__"] = [*getattr(error, "__notes__", ()), note]
         return error
@@ -70,9 +72,9 @@ def build_exception(end: Mapping[str, Any], command: str, pickle_key: str) -> Ba
     return TaskFailedError(known, f"{end['name']}: {message}", exit_code=end.get("exit_code"))
 
 
-def _decode(encoded: Mapping[str, Any], pickle_key: str) -> BaseException | None:
+def _decode(encoded: Mapping[str, Any], pickle_key: str, *, is_trusted: bool) -> BaseException | None:
     with suppress(Exception):
-        error, cause = pickling.load(binascii.a2b_base64(encoded["pickle"]), pickle_key, is_trusted=False)
+        error, cause = pickling.load(binascii.a2b_base64(encoded["pickle"]), pickle_key, is_trusted=is_trusted)
         if isinstance(error, BaseException):
             error.__cause__, error.__suppress_context__ = cause, False
             return error

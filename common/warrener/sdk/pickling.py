@@ -35,9 +35,9 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
         def reducer_override(self, item: Any) -> Any:
             if item is os.environ or item is os.environb:  # A copy would store the user's secrets.
                 return getattr, (os, "environ" if item is os.environ else "environb")
+            reduced = reduce(item)
             if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
                 return find_object, (f"{script}:{item.__qualname__}",)
-            reduced = reduce(item)
             if reduced is NotImplemented and isinstance(item, CodeType):
                 return _restore_code, (self.dispatch_table[CodeType](item)[1], *_get_source(item))
             return super().reducer_override(item) if reduced is NotImplemented else reduced

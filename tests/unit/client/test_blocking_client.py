@@ -61,7 +61,7 @@ def test_blocking_and_async_classes_have_same_methods(blocking_class: type, asyn
         return {
             name: (inspect.signature(method).parameters, method.__doc__.splitlines()[0])
             for name, method in inspect.getmembers(cls, inspect.isfunction)
-            if not name.startswith("_") and name != "create_executor"
+            if not name.startswith("_")
         }
 
     assert describe(blocking_class) == describe(async_class)

@@ -173,7 +173,7 @@ def test_forked_process_leaves_connections_of_parent_alone(
 ) -> None:
     def get_port() -> str:
         with pytest.raises(NotFoundError) as caught:
-            executor.submit("sums.add").result(10) if is_call else client.list_workers()
+            client.call("sums.add").result(10) if is_call else client.list_workers()
         return str(caught.value)
 
     def use_client() -> None:
@@ -183,7 +183,6 @@ def test_forked_process_leaves_connections_of_parent_alone(
 
     monkeypatch.setattr("warrener.client.transport.MAX_IDLE_S", 300)
     with Client(server.url) as client:
-        executor = client.create_executor()
         port = get_port()
         process = multiprocessing.get_context("fork").Process(target=use_client, daemon=True)
         process.start()

@@ -12,8 +12,10 @@ from typing import IO, TYPE_CHECKING, Any, Protocol
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
+from warrener.core.task_states import TaskState
 from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest, iter_references
+from warrener.sdk.exceptions import build_exception
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
 
@@ -55,10 +57,21 @@ async def read_run_result(client: RunReader, run: str) -> Any:
     detail = await client.get_status(run, max_tasks=1)
     if detail.state != RunState.SUCCEEDED:
         raise ConflictError(f"run {run} has no result, because its state is {detail.state}")
-    node = await client.get_output(detail.id, DRIVER_TASK)
+    return await _decode(client, detail.id, await client.get_output(detail.id, DRIVER_TASK))
+
+
+async def read_call_result(client: RunReader, run: str, task: str) -> tuple[Any, BaseException | None]:
+    """Return the value and the exception of a function job that has ended. See `read_run_result` for the rules."""
+    detail = await client.get_task(run, task)
+    if detail.state is TaskState.SUCCEEDED:
+        return await _decode(client, run, detail.output), None
+    return None, build_exception(detail.model_dump(), "", "", is_trusted=client._connection.is_local)  # noqa: SLF001
+
+
+async def _decode(client: RunReader, run: str, node: Json) -> Any:
     if not any(iter_references(node)):
         return _create_decoder(client, ValueStore(VALUES_DIR)).decode(node)
-    return await _decode_with_files(client, detail.id, node)
+    return await _decode_with_files(client, run, node)
 
 
 async def download_call_arguments(client: RunReader, run: str, call: str, node: Json, directory: Path) -> None:

@@ -476,6 +476,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
         approval_fields=_list_approval_fields(row),
         cached_from=hit.producer["run"] if hit else None,
         output=output,
+        exception=_parse_stored_json(row.wait_state.exception),
         output_length=length if length > _MAX_INLINE_OUTPUT_CHARS else None,
         attempts=build_views(
             attempts,

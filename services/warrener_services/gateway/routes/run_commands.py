@@ -201,14 +201,14 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
     if request.tasks and request.result:
         raise ConflictError("result: cannot be combined with `tasks`, because it would cancel them")
     found = await gateway.read(lambda tx: find_run(tx, run))
-    detail: dict[str, Json] = {"result": request.result}
+    detail: dict[str, Json] = {"result": request.result, "cancel": request.cancel}
     if request.tasks:
         await check_cluster_account(gateway, found.owner)
         text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"
         if len(text) + len(dump_json(request.tasks)) > _MAX_DRIVE_CHARS:
             message = f"the tasks and the run's definition exceed {_MAX_DRIVE_CHARS:,} characters"
             raise InvalidWorkflowError([f"tasks: {message}; send fewer tasks at once"])
-        definition = {**json.loads(text), "tasks": request.tasks}
+        definition = {**json.loads(text), "tasks": request.tasks, **({"code": request.code} if request.code else {})}
         batch = await _validate_like_run(gateway, found, definition, json.loads(found.params))
         await enforce_policies(gateway, batch)
         detail["definition"] = batch.definition.definition

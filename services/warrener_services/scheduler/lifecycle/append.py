@@ -53,15 +53,21 @@ _CALL_PREFIX = re.compile(rf"^tasks\.{_CALL_NAME}(?:\.|: )")
 class CallAppender:
     """Adds the tasks of a driver to its run. Each is planned on its own, and can start at once.
 
-    The cost does not depend on the size of the run, and the definition of the run stays as it is.
+    The cost does not depend on the size of the run, and the definition of the run stays as it is. `code` replaces
+    that of the definition.
     """
 
-    def __init__(self, tick: Tick, run: RunRow) -> None:
+    def __init__(self, tick: Tick, run: RunRow, code: Json = None) -> None:
         self._tick, self._run, self._next = tick, run, tick.get_last_task_number(run.id) + 1
         self._rows, self._edges = dict[int, TaskRow](), list[DependencyEdge]()
-        definition = json.loads(tick.runs.get_definition(run.digest) or "{}")
+        definition = json.loads(tick.runs.get_definition(run.digest) or "{}") | ({"code": code} if code else {})
         self._header = {name: definition[name] for name in SHARED_FIELDS if name in definition}
         self._builders: dict[str, TaskRow] = {}
+        self._plans: dict[str, list[TaskPlan]] = {}
+
+    def check(self, name: str, fields: Mapping[str, Json]) -> None:
+        """Raise now what `add` would raise for a task."""
+        self._plans[name] = self._plan(name, fields)
 
     def add(
         self, name: str, fields: Mapping[str, Json], *,
@@ -82,7 +88,7 @@ class CallAppender:
         Raises:
             InvalidWorkflowError: If the task is invalid, or the installation cannot run it. Nothing is added then.
         """
-        *builders, task = self._plan(name, fields)
+        *builders, task = self._plans.pop(name, None) or self._plan(name, fields)
         spec = {**task.spec, "task": name} if task.is_unresolved else task.spec
         for builder in builders:
             row = self._get_builder(builder, is_cleanup=is_cleanup)

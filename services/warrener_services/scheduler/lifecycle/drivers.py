@@ -10,7 +10,7 @@ does not describe these tasks, the run cannot be rerun.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from datetime import timedelta
 
@@ -18,13 +18,14 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener_services.scheduler.lifecycle.append import CallAppender
-from warrener_services.scheduler.lifecycle.helper_tasks import load_task
+from warrener_services.scheduler.lifecycle.cancellation import cancel_task
+from warrener_services.scheduler.lifecycle.helper_tasks import load_task, load_tasks
 from warrener_services.scheduler.lifecycle.rerun import InvalidStateError
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.tick.tick import Tick
@@ -53,12 +54,13 @@ def check_driver_command(tick: Tick, run: RunRow, command: RunCommand) -> str:
 def handle_drive(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Execute a `drive` command. A run can get thousands, so only rejections are recorded in its audit log."""
     detail = parse_json_object(command.detail)
-    definition = detail.pop("definition", None)
+    batch = parse_json_object(detail.pop("definition", None) or "{}")
     try:
         driver = _get_active_driver(tick, run)
         _renew_lease(tick, driver)
-        if definition is not None:
-            _add_tasks(tick, run, definition["tasks"])
+        _cancel_tasks(tick, run, detail.get("cancel") or ())
+        if batch:
+            _add_tasks(tick, run, batch["tasks"], batch.get("code"))
         elif detail.get("result"):
             _finish_run(tick, run, driver, RunState(detail["result"]), command.reason)
     except (InvalidStateError, InvalidWorkflowError) as error:
@@ -98,16 +100,25 @@ def _renew_lease(tick: Tick, driver: TaskRow) -> None:
     driver.due_at = tick.now + tick.config.get_lease(driver)
 
 
-def _add_tasks(tick: Tick, run: RunRow, tasks: Mapping[str, Json]) -> None:
-    """Add those tasks of a batch whose names the run does not have yet."""
-    known, appender = tick.tx.tasks.get_numbers_by_name(run.id, tasks), CallAppender(tick, run)
+def _cancel_tasks(tick: Tick, run: RunRow, names: Collection[str]) -> None:
+    for row in load_tasks(tick, run.id, [*tick.tx.tasks.get_numbers_by_name(run.id, names).values()]) if names else ():
+        if row.policy.is_call and row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
+            cancel_task(tick, row, "its program has cancelled it")
+
+
+def _add_tasks(tick: Tick, run: RunRow, tasks: Mapping[str, Json], code: Json) -> None:
+    """Add those tasks of a batch whose names the run does not have yet, or none of them."""
+    known, appender = tick.tx.tasks.get_numbers_by_name(run.id, tasks), CallAppender(tick, run, code)
     if run.tasks + len(tasks) - len(known) > MAX_TASKS:
         raise InvalidStateError(f"a run can have at most {MAX_TASKS:,} tasks; continue in a new run")
-    try:
-        for name in (name for name in tasks if name not in known):
-            appender.add(name, tasks[name], allow_failure=False)
-    finally:
-        appender.start()
+    for name in (new := [name for name in tasks if name not in known]):
+        try:
+            appender.check(name, tasks[name])
+        except InvalidWorkflowError as error:
+            raise InvalidStateError(f"{name}: {error}") from None
+    for name in new:
+        appender.add(name, tasks[name], allow_failure=tasks[name].get("allow_failure") is True)
+    appender.start()
 
 
 def _finish_run(tick: Tick, run: RunRow, driver: TaskRow, result: RunState, reason: str | None) -> None:

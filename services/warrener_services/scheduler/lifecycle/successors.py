@@ -9,6 +9,7 @@ from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
+from warrener.core.json_utils import dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
@@ -225,6 +226,8 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         cancel_child(tick, row)
     if row.wait_state.call is not None and (driver := record_call_end(tick, row)) is not None:
         start_task(tick, driver)
+    if row.wait_state.call is None and (exception := tick.attempts.exceptions.get(row.ref)):
+        tick.update_wait_state(row, exception=dump_json(exception))
     if row.policy.is_driver:
         end_history(tick, row)
     commit_state(tick, row)

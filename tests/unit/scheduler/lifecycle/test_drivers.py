@@ -90,12 +90,12 @@ def test_program_can_renew_its_lease_after_an_outage_of_any_length(outage_s: int
     assert run.state == "failed"
 
 
-@pytest.mark.parametrize("fields", [{"needs": ["a"]}, {"for_each": [1]}, {"generates_tasks": True}, {"cache": True}])
+@pytest.mark.parametrize("fields", [{"needs": ["a"]}, {"for_each": [1]}, {"generates_tasks": True}])
 def test_batch_with_a_dependent_task_is_rejected_whole(fields: dict[str, Any]) -> None:
     run = RunDriver(DRIVER)
     run.command("drive", definition=batch("a", b=CALL | fields))
     assert run.harness.get_states(run.run).keys() == {"program"}
-    assert "b cannot be sent to a worker" in list_problems(run)[0]
+    assert "b: a driver's task cannot have" in list_problems(run)[0]
 
 
 @pytest.mark.parametrize("action", ["rerun", "skip", "change"])
