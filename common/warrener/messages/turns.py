@@ -59,7 +59,7 @@ class NewCall(MessageModel):
 
     name: _CallName = Field(min_length=1)
     signature: str = Field(pattern=r"^[0-9a-f-]{1,64}$")
-    """Identifies the call by its function and its arguments, in a replay and in a linked run."""
+    """Identifies the call by its function, its arguments and the calls before it, in a replay and in a linked run."""
     summary: _Text
     task: dict[str, Json] | None = None
     """Its fields, as in a workflow file."""

@@ -101,6 +101,8 @@ class _Coroutine:
         self.defaults: dict[str, Any] = parent.defaults if parent else {}
         self.follows_new_work: bool = parent is not None and parent.follows_new_work
         """Whether it has waited for a call that has really run. No later call can then take an earlier run's result."""
+        self.awaited: int = parent.awaited if parent else 0
+        """Identifies the calls for which it has waited, in any order. Later calls may depend on their side effects."""
         self.last: Call | None = parent.last if parent else None
         """The task for which it has waited last."""
         self.outstanding: dict[Call, None] = {}
@@ -299,9 +301,12 @@ class Driver:
         ended = deque(sorted((one for one in futures if one.call.end), key=lambda one: one.call.end["order"]))
         for future in (one for one in futures if not one.call.end):
             future.call.on_end += [partial(ended.append, future), partial(self._wake, me)]
+        me.awaited += sum(_fingerprint(future.call) for future in futures)
         for _ in futures:
             self._block(me, lambda: bool(ended))
+            awaited = me.awaited
             self.wait([ended[0].call])
+            me.awaited = awaited  # The order differs between runs, and must not keep later calls from being reused.
             yield ended.popleft()
 
     def get_run(self) -> CurrentRun:
@@ -323,6 +328,7 @@ class Driver:
                 call.seen_by.add(me)
                 seen.append(call)
                 me.follows_new_work |= call.follows_new_work
+                me.awaited += _fingerprint(call)
                 pending += call.coroutine.awaited_files if call.coroutine else filter(_has_ended, call.needs)
         me.awaited_files += (call for call in seen if call.source)
         for call in (call for call in calls[-1:] if call.fields.keys() != {"wait"}):  # The graph omits the clock.
@@ -441,7 +447,8 @@ class Driver:
         subject = request.subject.__qualname__ if call.kind == "task" else request.subject
         subject = options["name"] if call.kind == "wait" else subject
         call.summary = f"{subject}({self._values.describe(call.arguments)})"[:200]
-        identity = [call.kind, subject, self._values.identify(call.arguments)]
+        earlier = call.owner.awaited + sum(map(_fingerprint, call.after))
+        identity = [call.kind, subject, self._values.identify(call.arguments), earlier]
         call.builder = FieldBuilder(options, map_leaves(dict(values), lambda value: value), self._resolve)
         call.request = request._replace(options=options, args=(), kwargs={})  # type: ignore[arg-type]
         with suppress(_NotReadyError):
@@ -542,12 +549,12 @@ class Driver:
         self._held -= not call.is_started
         for pending in (call.owner.outstanding, self._unrecorded, self._to_cancel):
             pending.pop(call, None)
+        if call.kind in ("task", "shell") and call.n is not None:  # A call that fails may have side effects too.
+            call.follows_new_work |= not end.get("is_reused")
         if not call.has_succeeded:
             call.owner.failures.append(call)
-        elif call.kind in ("task", "shell"):
-            call.follows_new_work |= not end.get("is_reused")
-            if call.kind == "shell" and call.outputs is None and call.source:
-                self._outputs.add(call, ["*"])
+        elif call.kind == "shell" and call.outputs is None and call.source:
+            self._outputs.add(call, ["*"])
         self._ended.append(call)
         if len(self._ended) > 1:  # An outer call is at work, so a long chain of failures needs no recursion.
             return
@@ -737,6 +744,12 @@ class Driver:
             return False, self.get_value(call)
         assert call.end is not None
         return True, self._values.adopt(call.end.get("output"), call.source, restore=self._must_restore(call))
+
+
+def _fingerprint(call: Call) -> int:
+    """Return a number for a call's signature. That of a workflow covers the calls for which it has waited so far."""
+    text = f"{call.signature} {call.coroutine.awaited if call.coroutine else 0}"
+    return int(hashlib.sha256(text.encode()).hexdigest()[:24], 16)
 
 
 def _has_ended(call: Call) -> bool:
