@@ -50,6 +50,29 @@ def shout(path: Path) -> int:
 def loud(path: Path = Path("texts/a.txt")) -> int:
     return shout(path)
 """
+CALLS = """
+from pathlib import Path
+from warrener import shell, task, workflow
+
+@task(inputs="texts/{name}.txt")
+def read(name: str) -> str:
+    return Path(f"texts/{name}.txt").read_text()
+
+@task
+def measure(path: Path) -> int:
+    return len(path.read_text()) if path.suffix else len([*path.glob("*.txt")])
+
+@workflow(inputs="names", publish="counts")
+def calls(unsent: str = "") -> list:
+    names = Path("names").read_text().split()
+    files = {"outputs": "counts/{item}"}
+    counts = shell.map("python3 bin/count.py < {inputs} > {outputs}", names, inputs="texts/{item}.txt", **files)
+    if unsent == "workflow" and not [*Path().glob("*.yaml")]:
+        return []
+    if unsent:
+        measure(Path(unsent.lower()))
+    return [read(names[0]), counts[1].read_text(), measure(Path("genome.bin"))]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -63,6 +86,8 @@ def project(tmp_path: Path) -> Path:
     files = {
         "words.yaml": WORDS,
         "loud.py": FUNCTIONS,
+        "calls.py": CALLS,
+        "names": "a b",
         "texts/a.txt": "one two\n",
         "texts/b.txt": "three\n",
         "bin/count.py": "import sys, words\nprint(len(words.split(sys.stdin.read())))",
@@ -127,6 +152,15 @@ def test_interrupted_run_is_not_resumed_with_an_outdated_upload(
 def test_python_workflow_gets_the_file_of_its_argument(warrener: Warrener, project: Path) -> None:
     assert "Returned: 6" in warrener("run loud.py -p path=texts/b.txt")
     assert (project / "results/upper.txt").read_text() == "THREE\n"
+
+
+@pytest.mark.slow
+def test_python_calls_get_the_files_that_the_code_names(warrener: Warrener, project: Path) -> None:
+    assert r"Returned: ['one two\n', '1\n', 4]" in warrener("run calls.py")
+    assert (project / "results/counts/a").read_text() == "2\n"
+    assert "looked for *.yaml, but its host cannot see" in warrener("run calls.py -p unsent=workflow", 1)
+    assert "looked for more/*.txt, but its host cannot see" in warrener("run calls.py -p unsent=MORE", 1)
+    assert "No such file or directory: 'token.txt'" in warrener("run calls.py -p unsent=TOKEN.TXT", 1)
 
 
 @pytest.mark.slow

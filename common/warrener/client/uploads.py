@@ -142,7 +142,7 @@ def replace_directory(
     from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 
     directory, base = str(definition.directory), upload or Upload(Manifest())
-    sources = Manifest(_add_digests(list_needed_sources(definition, param_sets)))
+    sources = Manifest(_add_digests(list_needed_sources(definition, param_sets, base.modules)))
     if not (sources or base.paths or definition.definition.get("publish") or list_directory_uses(definition)):
         return definition.definition, upload
     source = base.source or ("--dir" if base.paths else "")
@@ -162,8 +162,16 @@ def replace_directory(
     return fields, upload
 
 
-def list_needed_sources(definition: WorkflowDefinition, param_sets: Iterable[Mapping[str, Json] | None]) -> list[Entry]:
-    """Return the files and directories to upload for a workflow, without digests. See `replace_directory`."""
+def list_needed_sources(
+    definition: WorkflowDefinition,
+    param_sets: Iterable[Mapping[str, Json] | None],
+    modules: Mapping[str, bytes] | None = None,
+) -> list[Entry]:
+    """Return the files and directories to upload for a workflow, without digests. See `replace_directory`.
+
+    `modules` has the code of a Python workflow.
+    """
+    from warrener.client.python_sources import list_call_sources
     from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener.workflows.sources import list_sources
 
@@ -173,6 +181,7 @@ def list_needed_sources(definition: WorkflowDefinition, param_sets: Iterable[Map
     relative = WorkflowDefinition.parse(update_fields(definition.definition, {"code": code}))
     try:
         entries = {entry for params in param_sets for entry in list_sources(relative, params)}
+        entries.update(list_call_sources(modules or {}, directory))
     except OSError as error:
         raise InvalidRequestError(f"a file of the workflow cannot be uploaded: {error}") from error
     for entry in sorted(entries):

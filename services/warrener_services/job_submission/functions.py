@@ -218,6 +218,12 @@ class FunctionJobs:
         with translate_os_errors("cannot check the files that the function has used"):
             inputs = (await files.load_manifests([digest] if digest else [], are_inputs=True)).get(digest, Manifest())
             if lacks_project and (unknown := await run_in_thread(self._check_missed, spec, used.missed, inputs)):
+                if searched := [pattern for pattern in unknown if "*" in pattern]:
+                    raise TaskFailedError(
+                        FailureCause.REJECTED,
+                        f"the function looked for {searched[0]}, but its host cannot see the workflow's directory; "
+                        "add that to inputs, or set workdir='private' if it needs no files from there",
+                    )
                 assignment.is_uncacheable = True
                 warnings.append(f"it looked for {format_names(unknown)}; if the project has that, add it to inputs")
             if project_dir is not None:
@@ -229,9 +235,8 @@ class FunctionJobs:
         return warnings
 
     async def check_missed_files(self, spec: JobSpec, patterns: Sequence[str]) -> None:
-        """Raise `TaskFailedError` if a workflow function has searched the project, which its host cannot see."""
-        unchecked = await run_in_thread(self._check_missed, spec, patterns, Manifest())
-        if searched := [pattern for pattern in unchecked if "*" in pattern]:
+        """Raise `TaskFailedError` if a workflow function has looked in the project, which its host cannot see."""
+        if searched := await run_in_thread(self._check_missed, spec, patterns, Manifest()):
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"the workflow function looked for {searched[0]}, but its host cannot see the workflow's directory; "
@@ -260,7 +265,9 @@ class FunctionJobs:
 
 def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:
     """Return whether a function has a private directory only because its host cannot see the workflow's."""
-    return project_dir is None and spec.workdir is None and spec.directory is not None
+    # A Python workflow always has a project, but no directory if its files have been uploaded.
+    has_project = spec.directory is not None or spec.is_driver or spec.gets_upstream
+    return project_dir is None and spec.workdir is None and has_project
 
 
 def _select_values(digests: Iterable[str], upstream: FileView, constants: ValueStore | None) -> dict[str, list[Entry]]:
