@@ -288,6 +288,26 @@ def test_python_tasks_run_on_a_cluster_without_warrener(project: Project) -> Non
     assert "size 2000001" in project.run("python", "flow.py", WARRENER_TARGET_INIT="PATH=~:$PATH")
 
 
+MIXED_FLOW = """
+import os
+from warrener import task, workflow
+
+@task
+def where() -> bool:
+    return "SLURM_JOB_ID" in os.environ
+
+@workflow
+def flow() -> list[bool]:
+    return [where.function(), where(), where.options(target="slurm")()]
+"""
+
+
+def test_calls_go_to_their_target_and_the_workflow_function_stays_local(project: Project) -> None:
+    (project.directory / "flow.py").write_text(MIXED_FLOW)
+    assert "Returned: [False, False, True]" in project.run("warrener", "run", "flow.py")
+    assert "Returned: [False, True, True]" in project.run("warrener", "run", "flow.py", "--target", "slurm", "-j", 1)
+
+
 SOURCES_FLOW = """
 from pathlib import Path
 from warrener import task, workflow

@@ -125,7 +125,9 @@ class RunSummary:
             for label, number in self.counts.items()
             if number or label in ("ran", "cached")
         )
-        return f"Run {run.id} {verb} {format_run_time(run)}: {counts}."
+        cancels = (entry for entry in run.audit_log if entry.action == "cancel" and run.state == RunState.CANCELLED)
+        reason = next((f" Reason: {clean_output_line(entry.reason)}" for entry in cancels if entry.reason), "")
+        return f"Run {run.id} {verb} {format_run_time(run)}: {counts}.{reason}"
 
     def build_error(self, *, with_commands: bool = True) -> TaskFailedError:
         """Return the exception for a run that did not succeed, with the failed task and the end of its log."""

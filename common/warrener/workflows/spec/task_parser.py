@@ -516,7 +516,9 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         retries=task.retries,
         on_lost=task.on_lost,
         on_site_lost=task.on_site_lost,
-        allows_cross_site=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
+        allows_cross_site=bool(
+            (task.site or spec.get("target")) and any(map(spec.get, ("inputs", "outputs", "gets_upstream")))
+        ),
         once=spec.get("once") is True,
         join=task.join,
         handles_failure=task.handles_failure,

@@ -8,6 +8,9 @@ only the target's name. The settings behind each name are kept in the state dire
 
 The server starts the workers of every target that has an unfinished run or may have jobs, whichever command started the
 server. The second case covers a run that was cancelled while its target was unreachable.
+
+The targets of a Python workflow's calls are not known in advance, so the server also looks at the ready queues. It adds
+`slurm` when a call needs that. No other worker can join it, so it cancels a run whose call has an unusable target.
 """
 
 from __future__ import annotations
@@ -17,22 +20,29 @@ import hashlib
 import json
 import re
 import time
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import structlog
 
+from warrener.client.embedded import apply_target_flags
 from warrener.config.settings import Settings
 from warrener.config.target_address import TARGETS_DIR
 from warrener.core.concurrency import raise_if_cancelled
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
 from warrener.core.ids import RunId
-from warrener.core.task_queues import get_queue_target, get_queue_targets
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import ACCOUNT_SEPARATOR, LOCAL_TARGET, get_queue_target, get_queue_targets
 from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, NewRunCommand
+from warrener.db.rows.tasks import TaskRow
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -46,7 +56,9 @@ log = structlog.get_logger(__name__)
 
 _BUILD_SLOTS = 2
 """How many environments are built at once. A login node is shared with other users."""
-_POLL_S = 0.5
+_POLL_S, _QUEUE_POLL_S = 0.5, 2.0
+_MAX_EXAMINED_TASKS = 100
+_SLURM = "slurm"
 _RESTART_DELAY_S = 60.0
 _CHECK_TIMEOUT_S = 90.0
 _LINGER_S = 120.0
@@ -251,8 +263,50 @@ class TargetWorkers:
                         target = self._running[name] = _RunningTarget()
                         target.task = tasks.create_task(self._supervise(name, target), name=f"target {name}")
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_POLL_S if idle else None):
+                    async with asyncio.timeout(_POLL_S if idle else _QUEUE_POLL_S):
                         await self._changed.wait()
+                with suppress(StoreUnavailableError):
+                    for name, rows in (await self._store.read(self._find_unserved_calls)).items():
+                        await self._serve_calls(name, rows)
+
+    def _find_unserved_calls(self, tx: Transaction) -> dict[str, list[TaskRow]]:
+        """Return some ready tasks of Python workflows for each target whose workers are not running."""
+        found, shards = defaultdict[str, list[TaskRow]](list), range(self._settings.shards)
+        for key in tx.tasks.list_ready_queues(shards):
+            kind, _, name = key.task_queue.partition(".")
+            name = name.partition(ACCOUNT_SEPARATOR)[0]
+            if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, *self._running):
+                from warrener_services.gateway.linked_runs import is_python_run
+
+                rows = {row.run: row for row in tx.tasks.list_ready(shards, key, _MAX_EXAMINED_TASKS)}
+                for row in (row for run, row in rows.items() if is_python_run(tx, run)):
+                    found[name].append(row)
+        return found
+
+    async def _serve_calls(self, name: str, rows: Sequence[TaskRow]) -> None:
+        """Have the workers of a target started for some ready tasks, or else cancel their runs."""
+        problem = f"there is no target '{name}'"
+        if name in self.names:
+            self._wanted.add(name)
+            return
+        if name == _SLURM:
+            try:
+                await self.add(
+                    {**apply_target_flags(self._settings, name, None).dump_target_settings(), "target_name": name}
+                )
+            except InvalidSettingsError as error:
+                problem = str(error).rstrip(".")
+            else:
+                return
+        advice = f'Set `target` to its address and `target_name = "{name}"` in warrener.toml, or remove the option'
+        commands = [
+            NewRunCommand(
+                row.run, "cancel", datetime.now(UTC), f"{row.name}: {problem}. {advice}",
+                CANCEL_ALL_DETAIL if row.policy.is_teardown else None,
+            )
+            for row in rows
+        ]  # fmt: skip
+        await self._store.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
 
     async def serve_files(self) -> None:
         """Answer the requests for files that are kept on targets whose workers are not running, until cancelled.
