@@ -40,7 +40,7 @@ class RunCommandRequest(RequestModel):
 
 
 class RerunRequest(RunCommandRequest):
-    """A request to run some tasks of a run again or, with `workflow` or `params`, to start a linked run."""
+    """A request to run some tasks of a run again or to start a linked run."""
 
     tasks: list[TaskNameText] = Field(
         default=[],
@@ -59,6 +59,7 @@ class RerunRequest(RunCommandRequest):
     )
     workflow: dict[str, Json] | None = Field(default=None, description="An edited definition for a linked run.")
     params: dict[str, Json] = Field(default={}, description="New values for some parameters of a linked run.")
+    key: KeyText | None = Field(default=None, description="An idempotency key for a linked run.")
 
 
 class ChangeRunRequest(RunCommandRequest):
@@ -404,7 +405,7 @@ class RunCommandResponse(RunView):
 
     pending: LongString = Field(default="", description="Why the command has not been executed yet. Empty if it has.")
     ticket: LongString = Field(default="", description="The ID of the command in the run's audit log.")
-    changes: LongString = Field(default="", description="For a rerun, the changed inputs that make more tasks run.")
+    changes: LongString = Field(default="", description="For a rerun, why finished tasks run again.")
 
 
 class RunDetailView(RunView):

@@ -17,7 +17,7 @@
     ui_links.py                 the links to the web UI that commands print
     python_files.py             imports a Python file and finds its workflows
     python_runs.py              `my_workflow.run()`
-    tracing/                    turns a decorated workflow function into a definition
+    python_definitions.py       turns a decorated workflow function into a definition
     gateway_address.py          finds the gateway's address
     requests.py                 validates and serializes the arguments of requests
     responses.py                parses responses, and decides when to retry

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from warrener.api.runs import RunRequest, SubmittedRun
 from warrener.client.async_connection import AsyncGatewayConnection
@@ -31,9 +31,6 @@ from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.json_utils import Json
-
-if TYPE_CHECKING:
-    from warrener.client.workflow_files import LoadedWorkflow
 
 
 class AsyncClient(
@@ -133,8 +130,8 @@ class AsyncClient(
         remote_function = RemoteFunction.create(function, once=once, task=task)
         return self.calls.map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)
 
-    def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> AsyncRun:
-        return AsyncRun(self, self._connection, run, traced)
+    def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> AsyncRun:
+        return AsyncRun(self, self._connection, run, is_python=is_python)
 
     async def _submit_run(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
         return await self._batcher.submit(definition, owner, run)

@@ -15,6 +15,7 @@ ends, and the file is removed once the run's end has been seen. This gives three
 
 Ctrl-C releases the command's lock and then stops the abandoned runs of the directory. Every command does the same
 before it starts a run. Stopping a run is a cancellation with `INTERRUPTED` as its reason, and resuming is a rerun.
+For a Python workflow, that starts a linked run, which gets the key and the tags that a new run would get.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from warrener.client.published_files import list_published_files
 from warrener.client.run_progress import RunFollower
 from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Client, Run
-from warrener.client.workflow_files import LoadedWorkflow
+from warrener.client.workflow_files import LoadedWorkflow, has_driver
 from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.shell_and_paths import is_url
@@ -226,7 +227,7 @@ class RunStarter:
                         f"Run {previous.id} is not resumed, because {obstacle}. Cached results are reused."
                     )
                 self._retire_abandoned()
-                key = f"{self._place}-{self._work}-{self._nonce if force else previous.id if previous else 'first'}"
+                key = self._build_key(self._nonce if force else previous.id if previous else "first")
                 if (run := self._submit(key, jobs, force=force, detach=detach)).new:
                     return StartedRun(run.id, key, is_new=True)
                 # An identical command on another host was faster. The lock file is not this command's to keep.
@@ -265,6 +266,9 @@ class RunStarter:
         else:
             reason = "another command is following it" if follower is Follower.LIVE else "it was started separately"
             notify(f"Run {run.id} continues, because {reason}. To stop it: warrener cancel {run.id}")
+
+    def _build_key(self, suffix: str) -> str:
+        return f"{self._place}-{self._work}-{suffix}"
 
     def _wait_for_end(self, run: str) -> RunDetailView:
         self._supply_env(run)  # Its `finally` tasks may still have to start.
@@ -346,16 +350,29 @@ class RunStarter:
             self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
         if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
             self._client.throttle(run.id, jobs or MAX_PARALLEL)
-        if run.is_finished and run.state == RunState.CANCELLED:
-            try:
-                if changes := self._client.rerun(run.id, reason="its command was repeated").changes:
-                    self._follower.notify(f"Finished work is repeated, because {changes}.")
-            except ConflictError:
-                if self._client.get_status(run.id, max_tasks=0).is_finished:
-                    raise  # Otherwise, a command on another host has resumed the run.
+        current = self._resume(run) if run.is_finished and run.state == RunState.CANCELLED else run
         if detach:
+            self._locks.remove(current.key)
+        return StartedRun(current.id, current.key, is_new=False)
+
+    def _resume(self, run: RunView) -> RunView:
+        """Rerun an interrupted run, and return the run that now does its work."""
+        key = None
+        # A run that was stopped before it had any task is rerun in place.
+        if has_driver(self._workflow.definition.definition) and self._client.get_status(run.id, max_tasks=1).tasks:
+            self._locks.hold(key := self._build_key(run.id))
             self._locks.remove(run.key)
-        return StartedRun(run.id, run.key, is_new=False)
+        try:
+            resumed = self._run = self._client.rerun(run.id, key=key, reason="its command was repeated")
+        except ConflictError:
+            if self._client.get_status(run.id, max_tasks=0).is_finished:
+                raise
+            return run  # A command on another host has resumed it.
+        if resumed.id != run.id:
+            self._follower.notify(f"It continues as run {resumed.id}.")
+        if resumed.changes:
+            self._follower.notify(f"Finished work is repeated, because {resumed.changes}.")
+        return resumed
 
     def _submit(self, key: str, jobs: int | None, *, force: bool, detach: bool) -> Run:
         others = self._list_runs(f"dir:{self._place}", _UNFINISHED_STATES, limit=100)

@@ -25,7 +25,7 @@ from contextlib import suppress
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Self
 
-from warrener.api.runs import RunDetailView, SubmittedRun
+from warrener.api.runs import RunCommandResponse, RunDetailView, SubmittedRun
 from warrener.client.blocking import BlockingWrapper, blocking, get_result
 from warrener.client.connection import BlockingGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
@@ -46,7 +46,6 @@ from warrener.core.json_utils import Json
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
     from warrener.client.blocking_function_calls import FunctionCallThread
-    from warrener.client.workflow_files import LoadedWorkflow
 
 
 class Run(BlockingWrapper[AsyncRun]):
@@ -82,8 +81,16 @@ class Run(BlockingWrapper[AsyncRun]):
     outputs = blocking(AsyncRun.outputs)
     logs = blocking(AsyncRun.logs)
     cancel = blocking(AsyncRun.cancel)
-    rerun = blocking(AsyncRun.rerun)
     explain = blocking(AsyncRun.explain)
+
+    def rerun(self) -> RunCommandResponse:
+        """Run the failed and cancelled tasks of the run again.
+
+        A Python workflow continues in a linked run, to which this handle then refers.
+        """
+        response = get_result(self._wrapped.rerun())
+        self.id, self.key = response.id, response.key
+        return response
 
     def watch(self) -> Iterator[RunDetailView]:
         """Yield the run's current state, and then its state after each change, until it has finished."""
@@ -98,8 +105,8 @@ class _CombinedClientApi(
 ):
     """The coroutines that `Client` wraps."""
 
-    def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> Run:
-        return Run(AsyncRun(self, self._connection, run, traced))
+    def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> Run:
+        return Run(AsyncRun(self, self._connection, run, is_python=is_python))
 
 
 class Client(BlockingWrapper[_CombinedClientApi]):

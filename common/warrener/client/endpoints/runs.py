@@ -70,7 +70,6 @@ from warrener.core.run_states import RunState
 if TYPE_CHECKING:
     from warrener.api.run_files import CleanupView
     from warrener.client.requests import WorkflowSource
-    from warrener.client.workflow_files import LoadedWorkflow
 
 T = TypeVar("T")
 RunHandle = TypeVar("RunHandle", bound=TableRow)
@@ -133,15 +132,15 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
         """
         self._connection.expect_workflow(submits=True)
-        workflow, traced = await self._prepare_run(workflow, params, extra.get("project"))
-        params = params if traced is None else traced.params
+        is_python = is_python_workflow(workflow)
+        workflow, params = await self._prepare_run(workflow, params, extra.get("project"))
         run_request = build_run_request(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note,
             force=force, **extra,
         )  # fmt: skip
         run = await self._submit_run(serialize_definition(workflow), owner or self._run_owner, run_request)
         warn_of_undeliverable(run.note.splitlines())
-        return self._create_handle(run, traced)
+        return self._create_handle(run, is_python=is_python)
 
     async def submit_many(
         self,
@@ -153,7 +152,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         """Submit several runs of one workflow in one transaction, so that either all or none are accepted.
 
         Args:
-            workflow: Anything that `submit` accepts. A Python workflow is traced as for `deploy`.
+            workflow: Anything that `submit` accepts.
             runs: One `RunRequest` per run, or a mapping of its fields such as `{"params": {"day": 1}, "key": "day-1"}`.
             owner: The owner of the runs. The default is the current user's name.
 
@@ -164,16 +163,16 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             InvalidWorkflowError: If the workflow or one of the runs is invalid.
         """
         self._connection.expect_workflow(submits=True)
-        traced = None
-        if is_python_workflow(workflow) or isinstance(workflow, (str, Path)):
+        is_python = is_python_workflow(workflow)
+        if is_python or isinstance(workflow, (str, Path)):
             source, requests = workflow, [*map(validate_run_request, runs)]
             for project in {request.project for request in requests}:
-                workflow, traced = await self._prepare_file(source, [request.params for request in requests], project)
+                workflow = await self._prepare_file(source, [request.params for request in requests], project)
         response = await self._send(
             SubmitResponse, build_submission(workflow, owner=owner or self._run_owner, runs=runs)
         )
         warn_of_undeliverable(response.runs[0].note.splitlines())
-        return RowList(self._create_handle(run, traced) for run in response.runs)
+        return RowList(self._create_handle(run, is_python=is_python) for run in response.runs)
 
     async def dry_run(
         self,
@@ -197,8 +196,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             ConflictError: If the run is too large for a dry run.
         """
         self._connection.expect_workflow()
-        workflow, traced = await self._prepare_run(workflow, params, extra.get("project"))
-        params = params if traced is None else traced.params
+        workflow, params = await self._prepare_run(workflow, params, extra.get("project"))
         run_request = build_run_request(params, force=force, **extra)
         submission = build_submission(workflow, owner=owner or self._run_owner, runs=[run_request])
         if calls:
@@ -289,6 +287,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         fresh_items: bool = False,
         workflow: WorkflowSource | None = None,
         params: Mapping[str, Json] | None = None,
+        key: str | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
         """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
@@ -300,8 +299,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         Succeeded tasks whose inputs have changed run again too, unless `skip_downstream` is set. The response's
         `changes` names those inputs.
 
-        With `workflow` or `params`, the run must have finished, and stays as it is. A new, linked run continues it, and
-        the response describes that run.
+        With `workflow` or `params`, and for a Python workflow, the run must have finished, and stays as it is. A new,
+        linked run continues it, and the response describes that run.
 
         Args:
             run: The ID of the run.
@@ -311,6 +310,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             fresh_items: Whether maps among these tasks determine their items again.
             workflow: An edited definition for a linked run.
             params: New values for some parameters of a linked run. The others keep their values.
+            key: An idempotency key for a linked run.
             reason: The reason to record in the run's audit log.
 
         Raises:
@@ -318,17 +318,16 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         if workflow is not None and is_python_workflow(workflow):
             current = await self.get_status(run, max_tasks=0)
-            given = as_dict("params", params)
-            workflow, traced = await self._trace(
+            run, given = current.id, as_dict("params", params)
+            workflow, params = await self._prepare_python(
                 workflow,
                 lambda declared: {name: value for name, value in current.params.items() if name in declared} | given,
                 current.project,
             )
-            run, params = current.id, traced.params
         elif isinstance(workflow, (str, Path)):
             current = await self.get_status(run, max_tasks=0)
             param_sets = [{**current.params, **as_dict("params", params)}, None]
-            run, (workflow, _) = current.id, await self._prepare_file(workflow, param_sets, current.project)
+            run, workflow = current.id, await self._prepare_file(workflow, param_sets, current.project)
         return await self._send_command(
             "rerun",
             run,
@@ -339,6 +338,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             fresh_items=fresh_items,
             workflow=None if workflow is None else load_definition(workflow),
             params=as_dict("params", params),
+            key=key,
         )
 
     async def check_inputs(self, run: str) -> str:
@@ -628,7 +628,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         return await self._send(str, HttpRequest("GET", path, query, returns_text=True))
 
     @abstractmethod
-    def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> RunHandle: ...
+    def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> RunHandle: ...
 
     async def _submit_run(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
         response = await self._send(SubmitResponse, build_raw_submission(definition, owner, [serialize_run(run)]))
@@ -659,9 +659,10 @@ class AsyncRun:
         client: RunApi[Any],
         connection: GatewayConnection,
         run: SubmittedRun,
-        traced: LoadedWorkflow | None = None,
+        *,
+        is_python: bool = False,
     ) -> None:
-        self._client, self._connection, self._traced = client, connection, traced
+        self._client, self._connection, self._is_python = client, connection, is_python
         self._is_found = isinstance(run, _FoundRun)
         self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
 
@@ -752,13 +753,13 @@ class AsyncRun:
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
         deadline_s = _compute_deadline(timeout)
-        result = await self._wait_for_result(deadline_s, outputs=self._traced is None)
+        result = await self._wait_for_result(deadline_s, outputs=not self._is_python)
         has_succeeded = result is not None and result.state == RunState.SUCCEEDED
         if not has_succeeded and (failure := build_run_error(await self._get_final_status(deadline_s))):
             raise failure
         from warrener.client.workflow_files import has_driver
 
-        if self._traced is None and not (self._is_found and has_driver(await self._load_definition())):
+        if not (self._is_python or (self._is_found and has_driver(await self._load_definition()))):
             return result.outputs if has_succeeded and result and result.outputs is not None else await self.outputs()
         from warrener.client.endpoints.return_values import read_run_result
 
@@ -791,8 +792,13 @@ class AsyncRun:
         return await self._client.cancel(self.id)
 
     async def rerun(self) -> RunCommandResponse:
-        """Run the failed and cancelled tasks of the run again."""
-        return await self._client.rerun(self.id)
+        """Run the failed and cancelled tasks of the run again.
+
+        A Python workflow continues in a linked run, to which this handle then refers.
+        """
+        response = await self._client.rerun(self.id)
+        self.id, self.key = response.id, response.key
+        return response
 
     async def explain(self) -> RunExplanationView:
         """Return an explanation of what the run and its unfinished tasks are waiting for."""

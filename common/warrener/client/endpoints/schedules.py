@@ -33,7 +33,7 @@ class ScheduleApi(UploadApi):
         """Register a workflow under its name, and activate its schedule.
 
         Args:
-            workflow: Anything that `submit` accepts. A Python workflow is traced without values for its parameters.
+            workflow: Anything that `submit` accepts.
             project: The workflow's project, if it is not the default project.
             **extra: Further fields of `DeployRequest`: `owner`, `after` and `dry_run`.
 
@@ -42,7 +42,7 @@ class ScheduleApi(UploadApi):
             ConflictError: If `after` is not the current version, or another user deployed at the same time.
         """
         self._connection.expect_workflow()
-        workflow, _ = await self._prepare_file(workflow, ANY_PARAMS, project, dry_run=bool(extra.get("dry_run")))
+        workflow = await self._prepare_file(workflow, ANY_PARAMS, project, dry_run=bool(extra.get("dry_run")))
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
         response = await self._post(DeployResponse, "/deployments", body, project=project)
         warn_of_undeliverable(response.warnings)

@@ -94,27 +94,26 @@ class UploadApi(ClientApiBase):
     async def _prepare_file(
         self, workflow: WorkflowSource, param_sets: Sequence[Mapping[str, Json] | None], project: str | None, *,
         dry_run: bool = False,
-    ) -> tuple[WorkflowSource, LoadedWorkflow | None]:  # fmt: skip
-        """Load a file, or trace a Python workflow for any parameters, and upload it. Leave others unchanged."""
+    ) -> WorkflowSource:  # fmt: skip
+        """Load and upload a file or a Python workflow, and return its definition. Leave others unchanged."""
         if not (is_python_workflow(workflow) or isinstance(workflow, (str, Path))):
-            return workflow, None
+            return workflow
         loaded = await self._connection.run_blocking(partial(_load, workflow, None))
-        definition = await self.upload_workflow(loaded, param_sets, project=project, dry_run=dry_run)
-        return definition, loaded if is_python_workflow(workflow) else None
+        return await self.upload_workflow(loaded, param_sets, project=project, dry_run=dry_run)
 
     async def _prepare_run(
         self, workflow: WorkflowSource, params: Mapping[str, Any] | None, project: str | None
-    ) -> tuple[WorkflowSource, LoadedWorkflow | None]:
-        """Like `_prepare_file`, but for a single run. Only a Python workflow is returned as it was loaded."""
+    ) -> tuple[WorkflowSource, Mapping[str, Json] | None]:
+        """Like `_prepare_file`, but for a single run. Also return its parameters as JSON."""
         if not is_python_workflow(workflow):
-            return await self._prepare_file(workflow, [as_dict("params", params)], project)
-        return await self._trace(workflow, lambda _: as_dict("params", params), project)
+            return await self._prepare_file(workflow, [as_dict("params", params)], project), params
+        return await self._prepare_python(workflow, lambda _: as_dict("params", params), project)
 
-    async def _trace(
+    async def _prepare_python(
         self, workflow: WorkflowSource, read_params: ParamsReader, project: str | None
-    ) -> tuple[dict[str, Json], LoadedWorkflow]:
+    ) -> tuple[dict[str, Json], Mapping[str, Json]]:
         loaded = await self._connection.run_blocking(partial(_load, workflow, read_params))
-        return await self.upload_workflow(loaded, project=project), loaded
+        return await self.upload_workflow(loaded, project=project), loaded.params
 
     async def upload_workflow(
         self,
@@ -321,7 +320,7 @@ def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[Su
 def _load(
     workflow: Any, read_params: ParamsReader | None, attachments: SubmissionCodeAndValues | None = None
 ) -> LoadedWorkflow:
-    """Load a workflow file, or trace a Python workflow."""
+    """Load a workflow file or a decorated function."""
     from warrener.client.workflow_files import (
         LoadedWorkflow,
         load_python_workflow,

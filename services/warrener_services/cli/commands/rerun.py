@@ -75,7 +75,8 @@ def rerun(
     Without --from or --only, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
     their inputs have changed.
 
-    The run may still be active. With --with or -p, it must have finished, and a new, linked run continues it.
+    The run may still be active. With --with or -p, and for a Python workflow, it must have finished, and a new, linked
+    run continues it.
     """
     from warrener_services.cli.input_parsing import read_run_params
 
@@ -105,9 +106,10 @@ def rerun(
         )
 
     def describe(run: RunCommandResponse) -> str:
-        if workflow_file is not None or pairs:
-            return f"Started run {run.id}, which continues {run.continues}."
-        return f"Rerunning tasks of {run.id}.{run.changes and f' Finished work is repeated, because {run.changes}.'}"
+        changes = run.changes and f" Finished work is repeated, because {run.changes}."
+        if not run.ticket:  # No command was stored.
+            return f"Started run {run.id}, which continues {run.continues}.{changes}"
+        return f"Rerunning tasks of {run.id}.{changes}"
 
     if watch:
         from warrener_services.cli.formatting.live_view import watch_run
@@ -148,11 +150,11 @@ def _read_for_runs(
         return edits
     if code_dir or env:
         raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
-    return _trace_for_runs(file, runs, pairs)
+    return _read_python_for_runs(file, runs, pairs)
 
 
-def _trace_for_runs(file: str, runs: Sequence[str], pairs: Sequence[str]) -> dict[str, _Edit]:
-    """Trace a Python workflow with each run's parameters and `pairs`, and upload its code. The keys are the runs."""
+def _read_python_for_runs(file: str, runs: Sequence[str], pairs: Sequence[str]) -> dict[str, _Edit]:
+    """Load a Python workflow with each run's parameters and `pairs`, and upload its code. The keys are the runs."""
     from warrener.client.workflow_files import load_workflow_file, split_workflow_name
     from warrener_services.cli.input_parsing import read_params
 

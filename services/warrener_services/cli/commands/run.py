@@ -191,9 +191,20 @@ def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: b
             as_json=as_json,
             state_dir=done.connection.state_dir,
             values=None if as_json else _format_return_value(done, workflow),
-            retry_hint="To try again, repeat the command. Cached results are reused.",
+            retry_hint=_format_retry_hint(workflow, done.id),
             ui_hint=done.ui_hint,
         )
+
+
+def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:
+    from warrener.client.workflow_files import has_driver
+
+    if not has_driver(workflow.definition.definition):
+        return "To try again, repeat the command. Cached results are reused."
+    return (
+        f"To continue after the finished calls: warrener rerun {run} --watch (add --with FILE after an edit)\n"
+        "Repeating the command starts again, and reuses only cached results."
+    )
 
 
 def _format_return_value(done: FinishedRun, workflow: LoadedWorkflow) -> dict[str, str] | None:

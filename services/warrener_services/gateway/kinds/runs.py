@@ -16,7 +16,7 @@ from warrener.api.schedules import (
     BackfillView,
     ScheduleView,
 )
-from warrener.core.errors import NotFoundError
+from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
@@ -29,6 +29,7 @@ from warrener_services.gateway.kinds.base import (
     KindRequest,
     handles,
 )
+from warrener_services.gateway.linked_runs import is_python_run
 from warrener_services.gateway.queries.runs import build_views, find_run
 from warrener_services.gateway.run_commands import check_and_submit_command, check_run_state
 
@@ -48,6 +49,11 @@ async def resume_run(request: KindRequest, fields: PauseRequest) -> RunCommandRe
     gateway, command, changes = request.gateway, _build_run_command(fields), InputChanges([], "")
     run = await gateway.read(lambda tx: find_run(tx, request.name))
     if not check_run_state(run, "resume") and (changes := await find_changed_inputs(gateway, run)).tasks:
+        if await gateway.read(lambda tx: is_python_run(tx, run.id)):
+            raise ConflictError(
+                f"run {run.id} cannot be resumed, because {changes.summary}; use `warrener cancel {run.id}`, "
+                f"and then `warrener rerun {run.id}`"
+            )
         await check_and_submit_command(
             gateway, run.id, "rerun", command, {"tasks": [], "cancel": True, **changes.detail}
         )

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import Mapping
 
 from warrener.api.runs import (
     ApprovalRequest,
@@ -17,36 +15,27 @@ from warrener.api.runs import (
     SkipTaskRequest,
     ThrottleRunRequest,
 )
-from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.core.task_queues import LOCAL_TARGET
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
-from warrener.workflows.planning.generated_tasks import remove_generated_tasks
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
-from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener_services.gateway.changed_inputs import InputChanges, check_definition, find_changed_inputs
-from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.permissions import current_access
+from warrener_services.gateway.linked_runs import is_python_run, start_linked_run, validate_like_run
 from warrener_services.gateway.queries.runs import (
-    build_run_view,
     find_run,
     get_task,
-    is_resume_pending,
 )
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_commands import check_and_submit_command, check_run_state, submit_run_command
 from warrener_services.gateway.submission_admission import (
-    admit_submission,
     check_cluster_account,
     enforce_policies,
-    validate_submission,
 )
-from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_DRIVE_CHARS = 1_000_000
 """The maximum length of a driver's batch with its definition. The scheduler does nothing else while it parses it."""
@@ -61,11 +50,12 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
     If no tasks are named, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
     their inputs have changed. `skip_downstream` omits that check.
 
-    With `workflow` or `params`, the run must have finished, and stays as it is. A new, linked run continues it, and the
-    response describes that run.
+    With `workflow` or `params`, and for a Python workflow, the run must have finished, and stays as it is. A new,
+    linked run continues it, and the response describes that run.
     """
-    if request.workflow is not None or request.params:
-        return await _start_linked_run(gateway, run, request)
+    found, changes = await gateway.read(lambda tx: find_run(tx, run)), InputChanges([], "")
+    if request.workflow is not None or request.params or await gateway.read(lambda tx: is_python_run(tx, found.id)):
+        return await start_linked_run(gateway, found.id, request)
     if request.skip_downstream and not request.tasks:
         raise ConflictError("skip_downstream: requires the names of the tasks to rerun")
     detail: dict[str, Json] = {
@@ -75,7 +65,6 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
     }
     if request.fresh_items:
         detail["fresh_items"] = True
-    found, changes = await gateway.read(lambda tx: find_run(tx, run)), InputChanges([], "")
     if request.skip_downstream:
         await check_definition(gateway, found, check_files=request.fresh_items)
     elif not check_run_state(found, "rerun"):
@@ -89,81 +78,6 @@ async def check_inputs(run: RunIdParam, request: CheckInputsRequest, gateway: Ga
     """Compare what the succeeded and running tasks have read with the current files, as a rerun does. Nothing runs."""
     found = await gateway.read(lambda tx: find_run(tx, run))
     return ChangedInputs(summary=(await find_changed_inputs(gateway, found, request.env_id)).summary)
-
-
-async def _start_linked_run(gateway: GatewayContext, prefix: str, request: RerunRequest) -> RunCommandResponse:
-    """Submit a run that continues a finished one, with the same owner and settings.
-
-    It does not get the tags, because `warrener run` finds runs of the same work by their tags.
-    """
-    if request.tasks or request.skip_downstream or request.cancel or request.fresh_items:
-        raise ConflictError(
-            "an edited workflow or new parameters start a linked run, so you cannot also select or cancel tasks"
-        )
-    old, text = await gateway.read(lambda tx: _load_run_to_continue(tx, prefix))
-    await check_cluster_account(gateway, old.owner)
-    if request.workflow is None:
-        await check_definition(gateway, old)
-    definition = await asyncio.to_thread(_build_linked_definition, text, request.workflow)
-    declared = definition.get("params")
-    kept = {
-        name: value for name, value in json.loads(old.params).items() if isinstance(declared, dict) and name in declared
-    }
-    submission = await _validate_like_run(
-        gateway, old, definition, kept | request.params, max_parallel=old.max_parallel, note=request.reason
-    )
-    (row,), caller = submission.rows, current_access.get().caller
-    row.continues, row.env_id = old.id, old.env_id  # A local command has just given the old run its own variables.
-    row.submitted_by = None if caller.is_built_in or caller.user == old.owner else caller.user
-    await admit_submission(gateway, submission)
-    return RunCommandResponse(**dict(build_run_view(row)))
-
-
-def _load_run_to_continue(tx: Transaction, prefix: str) -> tuple[RunRow, str]:
-    """Return a run with its definition, or raise `ConflictError` if no run can be linked to it."""
-    run = find_run(tx, prefix)
-    if run.parent is not None:
-        raise ConflictError(f"run {run.id} is a child run; continue its parent {run.parent} instead")
-    if (driver := tx.tasks.find_driver(run.id)) is not None:
-        raise ConflictError(f"{driver.name} decides which tasks run {run.id} has; start that program again instead")
-    if not run.is_finished or is_resume_pending(tx, run):
-        raise ConflictError(f"run {run.id} has not finished; wait for it, or stop it with `warrener cancel {run.id}`")
-    if (text := tx.runs.get_definition(run.digest)) is None:
-        raise NotFoundError(f"the definition of run {run.id} is missing from the database")
-    return run, text
-
-
-def _build_linked_definition(text: str, edited: Mapping[str, Json] | None) -> dict[str, Json]:
-    """Return the definition of a linked run. An edited one keeps the earlier code and values, unless it has its own."""
-    old = json.loads(text)
-    if edited is None:
-        return remove_generated_tasks(old)
-    if edited.get("workflow") != old["workflow"]:
-        raise InvalidWorkflowError([f"workflow: the name must match the run's workflow, {old['workflow']}"])
-    names = ("code", "values_for", *(() if "directory" in edited else WORKFLOW_DIRECTORY_FIELDS))
-    definition = {**{name: old[name] for name in names if name in old}, **edited}
-    if "code" not in edited and edited.get("directory") and old.get("code", {}).get("directory"):
-        del definition["code"]  # Those files were uploaded only in place of the directory.
-    if definition.get("code"):  # The client did not know that the files it saw will come from the run's upload.
-        definition.pop("source_paths", None)
-    return definition
-
-
-async def _validate_like_run(
-    gateway: GatewayContext, run: RunRow, definition: Mapping[str, Json], params: Mapping[str, Json], **fields: Json
-) -> ValidatedSubmission:
-    """Validate a definition as if the run's owner had submitted it with the run's settings and these other fields."""
-    submission = {
-        "workflow": definition,
-        "params": params,
-        "priority": run.priority,
-        "owner": run.owner,
-        "target": run.target or LOCAL_TARGET,
-        "task_class": None if run.parent else run.task_class,
-        "logical_time": None if run.logical_time is None else run.logical_time.isoformat(),
-        **fields,
-    }
-    return await validate_submission(gateway, run.project, dump_json(submission).encode(), has_stored_owner=True)
 
 
 @router.post("/change", status_code=202, summary="Change a priority, or the parameters of a queued run")
@@ -187,7 +101,7 @@ async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep
         await check_cluster_account(gateway, found.owner)
         text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"
         params = {**json.loads(found.params), **request.params}
-        await enforce_policies(gateway, await _validate_like_run(gateway, found, json.loads(text), params))
+        await enforce_policies(gateway, await validate_like_run(gateway, found, json.loads(text), params))
         detail["params"] = request.params
     return await check_and_submit_command(gateway, found.id, "change", request, detail, tasks)
 
@@ -209,7 +123,7 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
             message = f"the tasks and the run's definition exceed {_MAX_DRIVE_CHARS:,} characters"
             raise InvalidWorkflowError([f"tasks: {message}; send fewer tasks at once"])
         definition = {**json.loads(text), "tasks": request.tasks, **({"code": request.code} if request.code else {})}
-        batch = await _validate_like_run(gateway, found, definition, json.loads(found.params))
+        batch = await validate_like_run(gateway, found, definition, json.loads(found.params))
         await enforce_policies(gateway, batch)
         detail["definition"] = batch.definition.definition
     return await submit_run_command(gateway, "drive", request, detail, lambda tx: find_run(tx, found.id))

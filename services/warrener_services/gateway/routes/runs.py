@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Annotated, Any, TypeVar
 
@@ -16,6 +16,7 @@ from warrener.api.runs import (
     BulkCommandRequest,
     BulkCommandResult,
     PollResultsRequest,
+    RerunRequest,
     RunDetailView,
     RunPage,
     RunResult,
@@ -24,7 +25,7 @@ from warrener.api.runs import (
     SubmitResponse,
 )
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView
-from warrener.core.errors import ConflictError, ForbiddenError
+from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, OverloadedError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import RunId, get_run_shard, is_run_id
 from warrener.core.json_utils import Json, dump_json, parse_json_object
@@ -369,34 +370,41 @@ async def rerun_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[B
 
     The response is sent once all commands are committed in one transaction, without waiting for the schedulers. The
     result for a run that has nothing to rerun contains a `problem`. If a scheduler rejects a command later, the run's
-    `audit_log` says why.
+    `audit_log` says why. Each run of a Python workflow continues in a linked run.
     """
     from warrener_services.gateway.changed_inputs import find_changed_inputs
+    from warrener_services.gateway.linked_runs import is_python_run, start_linked_run
 
     ids = [] if request.dry_run else await _resolve_run_ids(gateway, request.runs)
-    details, problems = dict[str, str](), dict[str, str]()
+    details, problems = dict[str, str | None](), dict[str, str]()
     for run in await gateway.read(lambda tx: [row for row in tx.runs.load(ids).values() if not _check_rerun(tx, row)]):
         try:
             current_access.get().check(run.project, run.owner)
-            details[run.id] = dump_json({"tasks": [], **(await find_changed_inputs(gateway, run)).detail})
-        except (ConflictError, ForbiddenError) as error:
+            if await gateway.read(partial(is_python_run, run=run.id)):
+                await start_linked_run(gateway, run.id, RerunRequest(reason=request.reason))
+                details[run.id] = None
+            else:
+                details[run.id] = dump_json({"tasks": [], **(await find_changed_inputs(gateway, run)).detail})
+        except (InvalidRequestError, ForbiddenError, OverloadedError) as error:
             problems[run.id] = str(error)
 
     def check(tx: Transaction, run: RunRow) -> str:
         is_checked = request.dry_run or run.id in details
         return _check_rerun(tx, run) or ("" if is_checked else problems.get(run.id, f"run {run.id} has just changed"))
 
-    return await _submit_bulk_command(gateway, "rerun", request, check, lambda run: details[run.id])
+    linked = {run for run, detail in details.items() if detail is None}
+    return await _submit_bulk_command(gateway, "rerun", request, check, lambda run: details[run.id], linked)
 
 
-async def _submit_bulk_command(
+async def _submit_bulk_command(  # noqa: PLR0917 - the parts of a run command
     gateway: GatewayContext,
     action: CommandAction,
     request: BulkCommandRequest,
     check: Callable[[Transaction, RunRow], str],
     get_detail: Callable[[RunRow], str | None],
+    done: Collection[str] = (),
 ) -> list[BulkCommandResult]:
-    """Store a command for each of the runs for which `check` returns no problem, unless the request is a dry run."""
+    """Store a command for each run that is not `done` and has no problem in `check`, unless this is a dry run."""
     now, ids = gateway.clock.now(), await _resolve_run_ids(gateway, request.runs)
     actor = format_actor(request.name)
     create_explainer = await gateway.get_explainer_factory() if request.dry_run else None
@@ -423,7 +431,7 @@ async def _submit_bulk_command(
         commands = [
             NewRunCommand(run, action, now, request.reason or None, get_detail(rows[run]), actor)
             for run in ids
-            if not problems[run]
+            if not problems[run] and run not in done
         ]
         tx.write(ChangeSet(commands=RunCommandChanges(new=commands)))
         return [BulkCommandResult(run=run, problem=problems[run]) for run in ids]

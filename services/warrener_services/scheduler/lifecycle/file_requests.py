@@ -379,6 +379,7 @@ def _request_rerun(tick: Tick, row: TaskRow, producer: TaskRow) -> None:
         run.tasks > LARGE_RUN_TASKS
         or run.state != RunState.RUNNING
         or run.halted
+        or producer.policy.is_call
         or (row.policy.is_teardown and row.parent is not None)
     ):
         advice = f"when the run has ended, use `warrener rerun {run.id} --from '{producer.name}'`"

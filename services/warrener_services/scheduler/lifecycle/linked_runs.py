@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
 
@@ -94,19 +94,21 @@ def _find_earlier_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     run, call = tick.runs.read_many({row.run})[row.run], row.wait_state.call
     if run.continues is None or row.attempt or row.policy.repeats or row.policy.is_finally or is_helper(row):
         return None
-    repeated = json.loads(run.repeated_tasks or "[]")
+    repeated: list[str] = json.loads(run.repeated_tasks or "[]")
     if row.name in repeated or row.policy.group in repeated:
         tick.tasks.set_flag(row, TaskFlag.FORCED)
     if row.policy.is_driver or (call is not None and not call.may_reuse):
         return None
     if row.run not in (known := tick.state.runs.continued_tasks):
-        known[row.run] = run.continues, _list_continued_tasks(tick, run.continues, has_start=bool(repeated))
+        known[row.run] = run.continues, _list_continued_tasks(tick, run.continues, repeated)
     earlier = load_task(tick, run.continues, known[row.run][1].get(row.name if call is None else call.signature))
     is_comparable = earlier is not None and earlier.kind == row.kind and not (earlier.policy.repeats or earlier.fault)
-    return earlier if is_comparable and not is_forced(tick, row) else None
+    # A run with `force` that is resumed keeps its own results, and bypasses only the cache.
+    must_run = is_forced(tick, row) if call is None else TaskFlag.FORCED in row.flags
+    return earlier if is_comparable and not must_run else None
 
 
-def _list_continued_tasks(tick: Tick, run: RunId, *, has_start: bool) -> dict[str, int]:
+def _list_continued_tasks(tick: Tick, run: RunId, repeated: Collection[str]) -> dict[str, int]:
     """Return the numbers of an earlier run's tasks by their names, or those of its calls by their signatures.
 
     The calls of a `finally` or `except` block may have undone the earlier ones, such as the start of a cluster. None is
@@ -115,7 +117,8 @@ def _list_continued_tasks(tick: Tick, run: RunId, *, has_start: bool) -> dict[st
     driver = load_task(tick, run, 0)
     if driver is None or not driver.policy.is_driver:
         return dict(tick.tx.tasks.get_all_numbers(run))
-    rows = tick.tx.tasks.list_top_level(run) if has_start or not get_driver_state(driver).cleanup else ()
+    starts_over = driver.name in repeated if repeated else get_driver_state(driver).cleanup
+    rows = () if starts_over else tick.tx.tasks.list_top_level(run)
     return {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in rows}
 
 

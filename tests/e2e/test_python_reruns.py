@@ -1,0 +1,186 @@
+"""Reruns and resumed runs of Python workflows repeat exactly the calls that they must, with a real server."""
+
+from __future__ import annotations
+
+import signal
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from textwrap import dedent, indent
+
+import pytest
+
+from tests.support.terminal import Terminal
+from warrener.client.sync_client import Client, Run
+from warrener.core.errors import ConflictError, NotFoundError
+
+HEADER = """
+import os, time
+from pathlib import Path
+from warrener import as_completed, task, workflow
+
+@task
+def step(name):
+    with open("../log", "a") as log:
+        print(name, file=log)
+    while os.path.exists(f"../hold-{name}"):
+        print("holding", flush=True)
+        time.sleep(0.05)
+    assert not os.path.exists(f"../break-{name}")
+    return name
+
+@task
+def read(path):
+    return step.function(path.read_text())
+
+@workflow
+def flow(extra: str = "x"):
+"""
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Terminal]:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = Terminal.create(Path(directory))
+        with terminal.run_up("--slots", "4"):
+            yield terminal
+
+
+@dataclass
+class Project:
+    """A workflow whose calls log their argument. Files beside its directory make them fail or wait."""
+
+    client: Client
+    terminal: Terminal
+    root: Path
+
+    def write(self, body: str) -> Path:
+        (path := self.terminal.directory / "flow.py").write_text(HEADER + indent(dedent(body), "    "))
+        return path
+
+    def fail(self, body: str, broken: str) -> Run:
+        """Run a workflow until a call has failed, and repair that."""
+        (self.root / f"break-{broken}").touch()
+        run = self.client.get_run(self.terminal.submit(str(self.write(body))).split()[0])
+        assert run.wait(60).state == "failed"
+        (self.root / f"break-{broken}").unlink()
+        self.take_log()
+        return run
+
+    def rerun(self, *arguments: str) -> str:
+        """Rerun the latest run to its success, and return the calls that have run."""
+        self.terminal.check_output("rerun", "last", "--watch", *arguments)
+        return self.take_log()
+
+    def take_log(self) -> str:
+        names = (self.root / "log").read_text().split()
+        (self.root / "log").write_text("")
+        return " ".join(names)
+
+
+@pytest.fixture
+def project(server: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.setenv("WARRENER_STATE", server.environment["WARRENER_STATE"])
+    (tmp_path / "project").mkdir()
+    with Client() as client:
+        yield Project(client, Terminal(tmp_path / "project", server.environment), tmp_path)
+
+
+def test_rerun_continues_in_a_linked_run(project: Project) -> None:
+    run = project.fail('return [step("a"), step.map(["b"]), step("c"), step("d")]', "c")
+    failed = run.id
+    with pytest.raises(ConflictError, match="its workflow function decides"):
+        project.client.skip(failed, "step-3")
+    with pytest.raises(ConflictError, match="--from TASK"):
+        project.client.rerun(failed, ["step"], skip_downstream=True)
+    with pytest.raises(NotFoundError, match="no task 'stop'"):
+        project.client.rerun(failed, ["stop"])
+
+    assert run.rerun().continues == failed
+    assert (run.result(60), project.take_log()) == (["a", ["b"], "c", "d"], "c d")
+    assert project.client.rerun_many([failed])[0].problem.startswith(f"run {run.id} already continues")
+    with pytest.raises(ConflictError, match="has succeeded"):
+        run.rerun()
+
+
+@pytest.mark.slow
+def test_options_choose_what_is_repeated(project: Project) -> None:
+    run = project.fail('step("a"); step.map(["b"]); step(extra); step("d")', "d")
+    assert not project.client.rerun_many([run])[0].problem
+    assert (project.client.get_run("last").result(60), project.take_log()) == (None, "d")
+    assert project.rerun("--from", "step-2") == "b x d"
+    assert project.rerun("--from", "workflow") == "a b x d"
+    assert project.rerun("-p", "extra=y") == "y d"
+    project.write('step("a"); step(extra); step("d")')  # The later calls may have depended on the removed one.
+    assert project.rerun("--with", "flow.py") == "y d"
+
+
+@pytest.mark.slow
+def test_calls_after_a_changed_input_or_a_repeated_failure_run_again(project: Project) -> None:
+    (data := project.terminal.directory / "data").write_text("old")
+    body = """
+        step("a")
+        read(Path("data"))
+        step("b")
+        step.submit("handled").exception()
+        step("c")
+        step("d")
+    """
+    (project.root / "break-handled").touch()
+    project.fail(body, "d")
+    assert project.rerun() == "handled c d"
+    data.write_text("new")
+    assert project.rerun("--from", "step-5") == "new b handled c d"
+
+
+@pytest.mark.slow
+def test_cleanup_prevents_reuse_unless_a_start_is_given(project: Project) -> None:
+    run = project.fail('step("start")\ntry:\n    step("work")\nfinally:\n    step("stop")', "work")
+    assert project.rerun("--from", "step-2") == "work stop"
+    assert "the cleanup call step-3 may have undone it" in project.terminal.check_output("rerun", run.id)
+    project.client.get_run("last").result(60)
+    assert project.take_log() == "start work stop"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("number", "expected"), [(signal.SIGINT, "hold hold z"), (signal.SIGKILL, "z")])
+def test_repeated_command_resumes(project: Project, number: signal.Signals, expected: str) -> None:
+    project.write("""
+        for future in as_completed(step.submit_map([*"abc"])):
+            step.submit(future.result().upper())
+        step.map([*"def"])
+        return step("hold") + step("z")
+    """)
+    (project.root / "hold-hold").touch()
+    logs = []
+    for text, options in (("holding", ["--force"]), ("holding" if number == signal.SIGINT else "Resuming run", [])):
+        with project.terminal.start_until(text, "run", "flow.py", *options) as (process, _):
+            process.send_signal(number)
+            process.communicate(timeout=60)
+        logs.append(project.take_log())
+    (project.root / "hold-hold").unlink()
+    assert "Returned: 'holdz'" in project.terminal.check_output("run", "flow.py")
+    assert f"{logs[1]} {project.take_log()}".strip() == expected
+
+
+@pytest.mark.slow
+def test_call_with_an_unknown_target_stops_its_run(project: Project) -> None:
+    project.write('try:\n    step.options(target="hpc")("work")\nfinally:\n    step("stop")')
+    done = project.terminal.run("run", "flow.py")
+    assert "step: there is no target 'hpc'. Set `target`" in done.stdout, done.stdout + done.stderr
+    assert (done.returncode, project.take_log()) == (1, "stop")
+
+
+@pytest.mark.slow
+def test_killed_command_is_not_resumed_with_a_changed_input(project: Project) -> None:
+    (data := project.terminal.directory / "data").write_text("old")
+    project.write('return step("a") + read(Path("data")) + step("hold")')
+    (project.root / "hold-hold").touch()
+    with project.terminal.start_until("holding", "run", "flow.py"):
+        project.client.pause("run/last")
+    data.write_text("new")
+    assert "cannot be resumed, because data changed" in project.terminal.run("resume", "last").stderr
+    (project.root / "hold-hold").unlink()
+    assert "Returned: 'anewhold'" in project.terminal.check_output("run", "flow.py")
+    assert project.take_log() == "a old hold new hold"
