@@ -253,10 +253,11 @@ def test_history_is_deleted_when_the_function_ends(run: PythonRun, turn: dict[st
 
 def test_tick_that_deletes_a_history_adds_nothing_to_it(run: PythonRun) -> None:
     """PostgreSQL writes a tick with one statement, whose deletion would not see the new rows."""
-    run.take_turn(new_call("a"), new_call("b"))
-    run.finish_call("a")
-    harness, ending = run.harness, run.worker.report(run.claim_turn(), output={"position": 2, "end": {"error": "no"}})
-    deliveries = [*map(harness.make_delivery, (harness.worker.report(run.in_flight["b"]), ending))]
+    run.take_turn(new_call("a", {"wait": {}, "delay": "1d"}))
+    run.cancel()
+    harness, turn = run.harness, {"position": 3, "calls": [new_call("cleanup")], "wake_at": 2}
+    messages = run.worker.report(run.claim_turn(), output=turn), CancelRunsMessage(owner="me", runs=[run.id])
+    deliveries = [*map(harness.make_delivery, messages)]
     _, changes = harness.transact(lambda tx: harness.engine.tick(tx, deliveries, [], harness.now))
     assert (changes.drivers.ended, changes.drivers.entries) == ([run.id], [])
 

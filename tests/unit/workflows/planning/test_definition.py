@@ -299,10 +299,10 @@ def test_all_problems_are_reported_together():
         ({**JOB, "needs": [{"task": "u" * 1000, "each": True}]}, "tasks.t.needs[0]: there is no task 'uuu"),
         ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not supported yet"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
-        ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow, driver, external; this one has argv and call"),
-        ({}, "one of shell, argv, environment, stage, call, switch, workflow, driver, external; this one has none"),
+        ({**JOB, "call": {"function": "a.b"}}, "workflow, wait, driver, external; this one has argv and call"),
+        ({}, "shell, argv, environment, stage, call, switch, workflow, wait, driver, external; this one has none"),
         ("ls", ("tasks.t: expected a mapping with one of shell, argv, environment, stage, call, switch, workflow, "
-"driver, external, got the")),
+"wait, driver, external, got the")),
         ({"shell": "echo '{{ run.id }}'"}, "tasks.t.shell: {{ run.id }} is inside single quotes"),
         ({"shell": ""}, "expected the text of a script"),
         ({"argv": ["{% if x %}"]}, "tasks.t.argv[0]: statements such as {% for %}"),

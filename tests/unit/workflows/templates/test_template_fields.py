@@ -88,6 +88,7 @@ TASKS: dict[str, Any] = {
     "loop": call(repeat={"until": "output == 'a'", "max": 2}),
     "ask": {"approve": {"timeout": "1h", "default": "reject", "fields": {"a": {"default": "a"}}}},
     "inner": {"workflow": "sub", "params": {"q": "a"}},
+    "pause": {"wait": {"question": "a"}},
     "lost": call(on_lost="fail"),
     "last": {"argv": ["a"], "abort_on": {"exit": 1, "as": "failed"}},
 }
