@@ -11,7 +11,7 @@ import json
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import chdir, redirect_stdout
 from queue import SimpleQueue
 from tempfile import TemporaryDirectory
@@ -127,6 +127,9 @@ class _SimulatedRun(Driver):
     def locate_caller(self) -> str:
         location = locate_caller(self._file)
         return "" if location == self._file else location  # The function has returned.
+
+    def validate_environment(self, own_variables: Collection[str]) -> None:
+        """Do nothing, because no job runs."""
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         name = f"{task.__module__}:{task.__qualname__}"

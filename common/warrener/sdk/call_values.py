@@ -175,7 +175,9 @@ class CallValues:
         )
         nodes = {}
         for name, value in arguments.items():
-            nodes[name] = encoder.encode(value, INLINE_ITEM_BYTES, name=f"the argument {name}")
+            nodes[name] = encoder.encode(
+                value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result"
+            )
         self._store.written = []
         return {"nodes": nodes, "paths": paths, "values": values}
 
@@ -286,11 +288,11 @@ class CallValues:
 
     def encode_result(self, value: Any) -> dict[str, Any]:
         """Return the `result` of a workflow with its stored `values`. The outputs that it names are delivered."""
-        encoded = self.encode_arguments({"value": value}, id, is_stored=True)
+        encoded = self.encode_arguments({"": value}, id, is_stored=True)
         for path in encoded["paths"]:
             self.provide_path(path)
         self._store.written = encoded["values"]
-        node = Encoder(self._store).shrink(self._attach_files(encoded["nodes"]["value"]), INLINE_BYTES)
+        node = Encoder(self._store).shrink(self._attach_files(encoded["nodes"][""]), INLINE_BYTES)
         return {"result": node, "values": encoded["values"]}
 
     def encode_state(self, state: Mapping[str, Any]) -> Any:

@@ -374,7 +374,7 @@ def _list_items(items: Any) -> list[Any]:
     items = items.result() if isinstance(items, Future) else items
     if isinstance(items, (str, bytes)):
         raise TypeError(f"map takes a list of items, got {items!r:.60}")
-    return [*items]
+    return list(items)
 
 
 def validate_option_names(options: Mapping[str, Any], known: type) -> None:

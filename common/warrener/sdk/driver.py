@@ -25,7 +25,7 @@ import re
 import sys
 import threading
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from datetime import datetime, timezone
@@ -76,6 +76,9 @@ class Host(ValueHost, Protocol):
 
     def locate_caller(self) -> str:
         """Return the line of the user's code that is executing."""
+
+    def validate_environment(self, own_variables: Collection[str]) -> None:
+        """Raise `RuntimeError` if the function has changed its process in a way that a job would not see."""
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return the fields that name a task's function, and any further arguments that its job needs for that."""
@@ -434,6 +437,8 @@ class Driver:
         if not all(isinstance(need, Future) for need in needs):
             raise TypeError("needs= takes futures, as in needs=setup.submit(); a plain call has ended when it returns")
         values = given = request.kwargs
+        if call.kind != "wait":
+            self._host.validate_environment(options.get("env") or ())
         if call.kind == "task":
             given, values = _bind(request.subject.function, request.args, request.kwargs)
             call.fields, extra = self._host.locate_function(request.subject)

@@ -21,7 +21,7 @@ import sys
 import termios
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from types import FrameType
 from typing import Any, NoReturn
@@ -32,7 +32,7 @@ from warrener.sdk.driver import Driver
 from warrener.sdk.encoding import VALUES_DIR, SerializationError
 from warrener.sdk.file_access import FileWatcher
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
-from warrener.sdk.global_changes import GlobalsSnapshot
+from warrener.sdk.global_changes import EnvironmentSnapshot, GlobalsSnapshot
 from warrener.sdk.job import (
     CATALOG_FILE,
     FUNCTION_ARGUMENT,
@@ -77,6 +77,7 @@ class DriverProcess:
             self.set_replaying(is_replaying=False)
             raise
         self._globals = GlobalsSnapshot(lambda path: str(path).startswith(self._request["code"]))
+        self._environment = EnvironmentSnapshot()
         # The function gets the same random numbers when it is replayed.
         random.seed(self._run_id)
         if (numpy_random := sys.modules.get("numpy.random")) is not None:
@@ -130,6 +131,9 @@ class DriverProcess:
         while frame is not None and is_internal(frame.f_code.co_filename):
             frame = frame.f_back
         return "" if frame is None else f"{self._call.get_display_name(frame.f_code.co_filename)}:{frame.f_lineno}"
+
+    def validate_environment(self, own_variables: Collection[str]) -> None:
+        self._environment.validate(own_variables)
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         function = task.function

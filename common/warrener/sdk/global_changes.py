@@ -1,16 +1,48 @@
-"""Notices when a workflow function changes a global variable that one of its tasks reads.
+"""Notices when a workflow function changes something that its tasks would not see, because they run in other processes.
 
-The task imports its module in another process, and would silently compute with the original value.
+That is a global variable which a task reads, an environment variable, or the current directory. The task would silently
+compute with the original one.
 """
 
 from __future__ import annotations
 
 import dis
 import inspect
+import os
 import sys
-from collections.abc import Callable, Iterator
-from types import CodeType, FunctionType
+from collections.abc import Callable, Collection, Iterator
+from types import CodeType, FrameType, FunctionType
 from typing import Any
+
+
+class EnvironmentSnapshot:
+    """The environment variables and the current directory, before a workflow function runs."""
+
+    def __init__(self) -> None:
+        self._variables, self._directory, self._assigned = dict(os.environ), os.getcwd(), set[str]()  # noqa: PTH109
+        sys.addaudithook(self._record)
+
+    def _record(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event in ("os.putenv", "os.unsetenv"):
+            frame: FrameType | None = sys._getframe()  # noqa: SLF001
+            while frame is not None and not frame.f_code.co_filename.startswith("<frozen importlib"):
+                frame = frame.f_back
+            if frame is None:  # What a library sets while it is imported, it also sets in a task.
+                self._assigned.add(os.fsdecode(arguments[0]))
+
+    def validate(self, own_variables: Collection[str]) -> None:
+        """Raise `RuntimeError` if anything has changed, apart from the variables that a call sets itself."""
+        if os.getcwd() != self._directory:  # noqa: PTH109
+            raise RuntimeError(
+                "the workflow has changed its current directory, but tasks always start in the project's; "
+                "pass paths as arguments, or change the directory in the task"
+            )
+        for name in sorted(self._assigned):
+            if os.environ.get(name) != self._variables.get(name) and name not in own_variables:
+                raise RuntimeError(
+                    f"the workflow has changed the environment variable {name}, but tasks run in other processes and "
+                    f"would not see that; set it at the top of the module, or use .options(env={{{name!r}: …}})"
+                )
 
 
 class GlobalsSnapshot:

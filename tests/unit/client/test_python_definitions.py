@@ -66,6 +66,9 @@ class CallRecorder:
     def locate_caller(self) -> str:
         return ""
 
+    def validate_environment(self, own_variables: object) -> None:
+        pass
+
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         return {"function": f"{task.__module__}:{task.__name__}"}, {}
 
