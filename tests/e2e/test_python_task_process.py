@@ -106,7 +106,7 @@ def save(n: int) -> Path:
 
 @workflow
 def flow():
-    crash(), hang(), save.map([1, 2])
+    crash.submit(), hang.submit(), save.submit_map([1, 2])
 """
 
 

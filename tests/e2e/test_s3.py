@@ -51,7 +51,7 @@ def read(path: str) -> str:
 
 @workflow(publish={"to": "BUCKET/results", "files": "all"})
 def flow(last: str = "BUCKET/last"):
-    texts = read.map("BUCKET/in/*.txt")
+    texts = read.map(["BUCKET/in/a.txt", "BUCKET/in/b.txt"])
     command = shell.options(awaits=File("BUCKET/last"))
     command("echo {texts} $(cat {inputs}) > all", texts=texts, inputs=last, outputs="all")
 """
