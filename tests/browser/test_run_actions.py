@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 from playwright.async_api import Browser, Page, expect
 
@@ -41,6 +42,35 @@ async def test_pause_resume_cancel_and_rerun_a_run(page: Page, ui_server: UiServ
         await expect_state(page, state)
     log = (await ui_server.client.get_status(run)).audit_log
     assert [entry.reason for entry in log] == [f"Testing {name}" for name in ("Pause", "Resume", "Cancel", "Rerun")]
+
+
+FLOW = """
+from warrener import task, workflow
+
+@task
+def invert(n: int) -> float:
+    return 1 / n
+
+@workflow
+def inverses(last: int) -> float:
+    return invert(1) + invert(last)
+"""
+
+
+async def test_rerun_of_a_python_workflow_opens_its_linked_run(page: Page, ui_server: UiServer, tmp_path: Path):
+    (file := tmp_path / "inverses.py").write_text(FLOW)
+    run = (await (await ui_server.client.submit(file, {"last": 0})).wait(60)).id
+    for path in ("", "/tasks/invert"):
+        await page.goto(f"runs/{run}{path}")
+        await open_dialog(page, "Rerun")
+        await page.get_by_role("dialog").get_by_role("button", name="Rerun", exact=True).click()
+        await expect(page.locator("#run-facts")).to_contain_text(re.compile(rf"Continues\s*{run[:8]}"))
+    await page.goto(f"runs/{run}")
+    await page.get_by_role("link", name="New run like this…").click()
+    await page.get_by_label("last").fill("2")
+    await page.get_by_role("button", name="Start the run").click()
+    await page.wait_for_url(re.compile(r"/runs/\w+$"))
+    assert await (await ui_server.client.get_run(page.url.rpartition("/")[2])).result(60) == 1.5
 
 
 async def test_reject_then_approve_with_typed_answers(page: Page, ui_server: UiServer):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 
 from tests.support.gateway import write_secret
 from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.sshd import SshServer
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener.client.sync_client import Client
@@ -66,7 +68,8 @@ def chain(n: int) -> list[int]:
 def sites() -> list:
     there, data = locate(bytes(500_000))
     here, data = locate.options(target="local")(data)
-    return [os.environ.get("WHERE"), there, here, len(data)]
+    named, data = locate.options(target="hpc")(data)
+    return [os.environ.get("WHERE"), there, here, named, len(data)]
 """
 
 
@@ -121,7 +124,8 @@ def test_workflow_functions_leave_the_only_slot_to_their_calls(terminal: Termina
 
 
 @pytest.mark.rabbitmq
-def test_fleet_runs_the_workflow_function_outside_the_target_of_its_run(tmp_path: Path) -> None:
+@pytest.mark.ssh
+def test_fleet_runs_the_workflow_function_outside_the_target_of_its_run(sshd: SshServer, tmp_path: Path) -> None:
     (tmp_path / "fleet_flows.py").write_text(CHAIN)
     settings = {"WARRENER_SLOTS": "1", "WARRENER_INHERIT_ENV": "true", "WARRENER_STAGE_ROOTS": str(tmp_path)}
     with (
@@ -130,8 +134,13 @@ def test_fleet_runs_the_workflow_function_outside_the_target_of_its_run(tmp_path
         Client(f"unix:{fleet.state}/gateway.sock") as client,
     ):
         fleet.start("scheduler", "gateway", "job_submission")
-        fleet.run("hpc", fleet.command("job_submission"), WARRENER_TARGET_NAME="hpc", WHERE="hpc")
+        fleet.run(
+            "hpc", fleet.command("job_submission"), WARRENER_TARGET_NAME="hpc", WHERE="hpc",
+            WARRENER_SITE="east", WARRENER_SITE_ROOT=f"{directory}/east", WARRENER_SSH=str(sshd.client),
+            WARRENER_OTHER_SITES=f"local=ssh://127.0.0.1:{sshd.port}{fleet.state}/site",
+            WARRENER_OTHER_SITES_PYTHON=sys.executable,
+        )  # fmt: skip
         wait_until_sync((fleet.state / "gateway.sock").exists, timeout_s=200)
         client.apply({"targets": {"hpc": {}}})
         run = client.submit(f"{tmp_path}/fleet_flows.py:sites", target="hpc")
-        assert run.result(100) == [None, "hpc", None, 500_002]
+        assert run.result(100) == [None, "hpc", None, "hpc", 500_003]

@@ -18,7 +18,7 @@ from warrener.core.errors import ConflictError, NotFoundError
 HEADER = """
 import os, time
 from pathlib import Path
-from warrener import as_completed, task, workflow
+from warrener import as_completed, current_run, task, workflow
 
 @task
 def step(name):
@@ -132,6 +132,14 @@ def test_calls_after_a_changed_input_or_a_repeated_failure_run_again(project: Pr
     assert project.rerun() == "handled c d"
     data.write_text("new")
     assert project.rerun("--from", "step-5") == "new b handled c d"
+
+
+@pytest.mark.slow
+def test_calls_after_a_changed_state_run_again(project: Project) -> None:
+    run = project.fail('step("a"); current_run().state["done"] = True; step("b"); step("c")', "c")
+    project.terminal.check_output("run", "flow.py")
+    run.rerun()
+    assert (run.result(60), project.take_log()) == (None, "a b c b c")
 
 
 @pytest.mark.slow

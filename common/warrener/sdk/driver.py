@@ -752,8 +752,9 @@ class Driver:
 
 
 def _fingerprint(call: Call) -> int:
-    """Return a number for a call's signature. That of a workflow covers the calls for which it has waited so far."""
-    text = f"{call.signature} {call.coroutine.awaited if call.coroutine else 0}"
+    """Return a number for a call's signature. It covers what a workflow has awaited, and the state that was read."""
+    state = call.end.get("output") if call.end and call.fields.get("wait", {}).get("state") else None
+    text = json.dumps([call.signature, call.coroutine and call.coroutine.awaited, state], sort_keys=True)
     return int(hashlib.sha256(text.encode()).hexdigest()[:24], 16)
 
 
