@@ -172,7 +172,7 @@ def wait_for(*conditions: Condition) -> list[Any]:
     """Wait until all conditions are met: each is a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping.
 
     Returns:
-        What has met each condition, such as `{"files": […]}` for a `File`.
+        What has met each condition. For a `File`, that is a dictionary whose entry `files` lists the matches.
 
     Raises:
         TimeoutError: If the `timeout` of a condition expires.
