@@ -1,0 +1,153 @@
+"""Whatever goes wrong in a Python workflow has a clear outcome, and harms no other run."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until_sync
+from warrener import Client, TaskFailedError
+
+pytestmark = pytest.mark.slow
+
+FLOWS = """
+import ctypes, itertools, os, sqlite3, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from warrener import File, approve, shell, sleep, task, wait_for, workflow
+
+class Disconnected(OSError):
+    def __init__(self):
+        super().__init__("lost")
+        self.connection = sqlite3.connect(":memory:")
+
+ACTIONS = {
+    "lock": threading.Lock,
+    "connection": lambda: (_ for _ in ()).throw(Disconnected()),
+    "crash": lambda: ctypes.string_at(0),
+    "exit": lambda: sys.exit(3),
+    "divide": lambda: 1 / 0,
+    "hang": lambda: time.sleep(300),
+}
+
+@task
+def do(action):
+    return ACTIONS[action]()
+
+@task
+def note(text):
+    with open("notes", "a") as file:
+        print(text, file=file)
+
+def get_error(function, *args):
+    try:
+        return function(*args)
+    except BaseException as error:
+        return type(error).__name__
+
+@workflow
+def caught():
+    errors = [get_error(do, action) for action in ("lock", "connection", "crash", "exit")]
+    errors += [get_error(do, threading.Lock()), get_error(do.options(timeout="1s"), "hang"), get_error(shell, "exit 4")]
+    future = do.submit("hang")
+    note("started")
+    future.cancel()
+    errors += [get_error(future.result), get_error(wait_for, File("absent", timeout="1s"))]
+    return [*errors, approve("Go on?", timeout=1)]
+
+@workflow
+def fails(how: str):
+    note(time.time_ns() if how == "clock" else how)
+    if how == "clock" and not Path("killed").exists():
+        Path("killed").touch()
+        os.kill(os.getpid(), 9)
+    if how == "unawaited":
+        do.submit("divide")
+    if how == "thread":
+        ThreadPoolExecutor(1).submit(note, 1).result()
+    if how in ("variable", "directory"):
+        os.environ.update(STAGE="test") if how == "variable" else os.chdir("/")
+        note(1)
+    return ACTIONS[how]() if how in ACTIONS else None
+
+@workflow
+def endless():
+    try:
+        for n in itertools.count():
+            note(n)
+    finally:
+        note("cleaned up")
+
+@workflow
+def sleeps():
+    note(os.getpid())
+    sleep("1d")
+"""
+
+
+@pytest.fixture(scope="module")
+def client() -> Iterator[Client]:
+    with (
+        tempfile.TemporaryDirectory(prefix="warrener-") as directory,
+        Terminal.create(Path(directory)).run_up(),
+        Client(f"unix:{directory}/state/gateway.sock") as opened,
+    ):
+        yield opened
+
+
+@pytest.fixture
+def flows(tmp_path: Path) -> Path:
+    (path := tmp_path / "flows.py").write_text(FLOWS)
+    return path
+
+
+def read_notes(flows: Path) -> list[str]:
+    return path.read_text().splitlines() if (path := flows.with_name("notes")).exists() else []
+
+
+def test_workflow_can_catch_every_failure_of_a_call(client: Client, flows: Path) -> None:
+    assert client.submit(f"{flows}:caught").result(timeout=100) == [
+        "SerializationError", "Disconnected", "TaskFailedError", "SystemExit", "SerializationError", "TimeoutError",
+        "CalledProcessError", "CancelledError", "TimeoutError", False,
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("how", "message"),
+    [
+        ("lock", "the result has the type _thread.lock, which cannot be pickled"),
+        ("crash", "killed by SIGSEGV"),
+        ("exit", r"flows.py:\d+: SystemExit: 3"),
+        ("clock", r"flows.py:\d+: .* does not repeat itself: it first called note\(text=\d+\)"),
+        ("unawaited", "ZeroDivisionError"),
+        ("thread", "cannot make calls from its own threads"),
+        ("variable", "has changed the environment variable STAGE"),
+        ("directory", "has changed its current directory"),
+    ],
+)
+def test_run_fails_with_the_reason_and_repeats_no_call(client: Client, flows: Path, how: str, message: str) -> None:
+    with pytest.raises(TaskFailedError, match=message):
+        client.submit(f"{flows}:fails", {"how": how}).result(timeout=100)
+    assert len(read_notes(flows)) == 1
+
+
+def test_endless_loop_lets_other_runs_finish_and_cleans_up_when_cancelled(client: Client, flows: Path) -> None:
+    run = client.submit(f"{flows}:endless")
+    wait_until_sync(lambda: len(read_notes(flows)) > 5)
+    assert client.submit({"workflow": "other", "tasks": {"a": {"shell": "true"}}}).wait(100).state == "succeeded"
+    run.cancel()
+    assert run.wait(timeout=100).state == "cancelled"
+    *numbers, last = read_notes(flows)
+    assert (numbers, last) == ([*map(str, range(len(numbers)))], "cleaned up")
+
+
+def test_long_sleep_holds_no_process(client: Client, flows: Path) -> None:
+    run = client.submit(f"{flows}:sleeps")
+    (pid,) = wait_until_sync(lambda: read_notes(flows))
+    wait_until_sync(lambda: not Path(f"/proc/{pid}").exists(), timeout_s=50)
+    assert run.status().finished_at is None
+    run.cancel()
