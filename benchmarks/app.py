@@ -6,23 +6,21 @@ import os
 import time
 from functools import cache
 
-from warrener import Worker
-
-worker = Worker("bench")
+from warrener import task
 
 
-@worker.function
+@task(worker="bench")
 async def noop() -> None:
     """Do nothing."""
 
 
-@worker.function
+@task(worker="bench")
 async def stamp() -> int:
     """Return the monotonic clock in nanoseconds. All processes on a machine share this clock."""
     return time.monotonic_ns()
 
 
-@worker.function
+@task(worker="bench")
 async def held(requested_ns: int, starts: str, seconds: float) -> None:
     """Append the submission time and the start time to the file `starts`, and then sleep for `seconds`."""
     os.write(_open_for_append(starts), f"{requested_ns} {time.monotonic_ns()}\n".encode())
@@ -30,7 +28,7 @@ async def held(requested_ns: int, starts: str, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
 
-@worker.function
+@task(worker="bench")
 async def alone(file: str, seconds: float) -> int:
     """Lock `file` for `seconds`, and log in it if another process holds the lock. Return a unique number."""
     descriptor = os.open(file, os.O_WRONLY | os.O_APPEND)
@@ -49,7 +47,3 @@ async def alone(file: str, seconds: float) -> int:
 @cache
 def _open_for_append(path: str) -> int:
     return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
-
-
-if __name__ == "__main__":
-    worker.run()

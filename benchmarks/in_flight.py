@@ -76,7 +76,7 @@ async def facebook(installation: BenchmarkInstallation, tasks: int, seconds: flo
 
 
 def _start_workers(fleet: LocalInstallation, *, slots: int) -> None:
-    command = [sys.executable, "-m", "benchmarks.app"]
+    command = [sys.executable, "-m", "warrener_services.cli", "serve", "app", "benchmarks.app"]
     for name in _EXTRA_WORKERS:
         fleet.run(name, command, PYTHONPATH=str(Path(__file__).parents[1]), WARRENER_SLOTS=str(slots))
 

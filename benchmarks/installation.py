@@ -13,13 +13,11 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from benchmarks.app import worker
 from benchmarks.metrics import get_cpu_s, get_rss_mib, list_server_cpu_s
 from scripts.orchestrator.amqp_client import AmqpClient
 from tests.support.servers.embedded import start_embedded
 from tests.support.servers.installation import LocalInstallation
 from tests.support.waiting import wait_until
-from warrener import Worker
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient
@@ -31,21 +29,21 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.db.store import open_store
 from warrener.messages.signing import read_submit_key
 from warrener.messages.submissions import RunSubmission
+from warrener_services.cli.launch.app_loader import load_apps
 
 SLOTS = 100
 
 
 @dataclass(frozen=True, slots=True)
 class BenchmarkApp:
-    """A Python worker, the module that runs it as a process, and a function call with which to warm it up."""
+    """The module of a Python worker, and a function call with which to warm it up."""
 
-    worker: Worker
     module: str
     function: str
     args: Mapping[str, Any]
 
 
-DEFAULT_APP = BenchmarkApp(worker, "benchmarks.app", "bench.noop", {})
+DEFAULT_APP = BenchmarkApp("benchmarks.app", "bench.noop", {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +111,7 @@ async def start_installation(
     """Start an installation with one worker for the app, and wait until a task has run on it."""
     if mode == "embedded":
         async with (
-            start_embedded(directory / "state", slots=slots, apps=[app.worker]) as running,
+            start_embedded(directory / "state", slots=slots, apps=load_apps([app.module])) as running,
             _connect(running.broker, running.settings, [], app) as client,
         ):
             yield client
@@ -135,7 +133,7 @@ async def start_services(
     env = {"WARRENER_BROKER": broker_url, "WARRENER_STORE": store_url}
     try:
         fleet.run("scheduler", [sys.executable, "-m", "warrener_services.scheduler"], **env)
-        worker = [sys.executable, "-m", app.module]
+        worker = [sys.executable, "-m", "warrener_services.cli", "serve", "app", app.module]
         fleet.run("bench", worker, PYTHONPATH=str(Path(__file__).parents[1]), **env)
         settings = Settings.read(state=fleet.state, broker=broker_url, store=store_url)
         async with open_broker(settings.broker, name="bench") as broker:

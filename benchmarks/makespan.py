@@ -14,7 +14,7 @@ from warrener import replay as app
 from warrener.core.errors import WarrenerError
 from warrener_plugins.importers.wfformat import RecordedExecution, build_replay_workflow, parse_execution
 
-APP = BenchmarkApp(app.worker, "warrener.replay", f"{app.APP}.wait", {"seconds": 0})
+APP = BenchmarkApp("warrener.replay", f"{app.APP}.wait", {"seconds": 0})
 
 
 @dataclass(frozen=True, slots=True)

@@ -162,7 +162,7 @@ async def _start_installation(mode: str, directory: Path) -> AsyncIterator[SoakI
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "job_submission", "gateway")
-        fleet.run("bench", [sys.executable, "-m", "benchmarks.app"])
+        fleet.run("bench", [sys.executable, "-m", "warrener_services.cli", "serve", "app", "benchmarks.app"])
         await _wait_until_ready(fleet.state, 2)
         names = ("scheduler", "job_submission", "gateway", "bench")
         yield SoakInstallation(fleet.state, {name: fleet.pid(name) for name in names}, fleet.store_url)

@@ -464,7 +464,7 @@ async def _start_services(installation: _Installation) -> AsyncIterator[tuple[Ui
         if (fleet := installation.fleet) is not None:
             services = "scheduler", "job_submission", "gateway"
             fleet.start(*services)
-            fleet.run("bench", [sys.executable, "-m", "benchmarks.app"])
+            fleet.run("bench", [sys.executable, "-m", "warrener_services.cli", "serve", "app", "benchmarks.app"])
             for name in (*services, "bench"):
                 stack.callback(fleet.stop, name)
             pid = fleet.pid("gateway")

@@ -5,7 +5,6 @@ This package exports the public Python API:
     from warrener import task, workflow     # write workflows as Python functions, with `shell` for commands
     from warrener import Client             # submit workflows and monitor their runs
     from warrener import Executor           # run any function on a cluster, with `concurrent.futures`
-    from warrener import Worker             # register functions for `call` tasks
 
 The public exceptions, such as `InvalidWorkflowError`, are exported too. Each name is imported lazily, on first use.
 """
@@ -41,7 +40,6 @@ if TYPE_CHECKING:
     from warrener.sdk.futures import CancelledError, Future, approve, as_completed, current_run, now, sleep, wait_for
     from warrener.sdk.options import Dataset, File
     from warrener.sdk.progress import last_progress, progress
-    from warrener.worker.functions.worker import Worker
 
 __all__ = [
     "AsyncClient",
@@ -67,7 +65,6 @@ __all__ = [
     "UnauthenticatedError",
     "UnavailableError",
     "WarrenerError",
-    "Worker",
     "approve",
     "as_completed",
     "current_run",
@@ -86,7 +83,6 @@ _EXPORT_MODULES = {
     "Client": "warrener.client.sync_client",
     "Executor": "warrener.sdk.executor",
     "RunRequest": "warrener.api.runs",
-    "Worker": "warrener.worker.functions.worker",
     **dict.fromkeys(("shell", "task", "workflow"), "warrener.sdk.decorators"),
     **dict.fromkeys(
         ("CancelledError", "Future", "approve", "as_completed", "current_run", "now", "sleep", "wait_for"),

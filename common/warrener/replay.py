@@ -1,7 +1,7 @@
 """The `replay` app, whose only function sleeps. It is a lightweight substitute for work of a known duration.
 
     warrener up --app warrener.replay --slots 32        # on one machine
-    WARRENER_SLOTS=32 python -m warrener.replay         # in a fleet
+    warrener serve app warrener.replay                  # in a fleet
 
 `warrener workflows import` generates workflows that call this app.
 """
@@ -10,17 +10,12 @@ from __future__ import annotations
 
 import asyncio
 
-from warrener.worker.functions.worker import Worker
+from warrener.sdk.decorators import task
 
 APP = "replay"
-worker = Worker(APP)
 
 
-@worker.function
+@task(worker=APP)
 async def wait(seconds: float) -> None:
     """Occupy a slot for the given number of seconds without doing any work."""
     await asyncio.sleep(seconds)
-
-
-if __name__ == "__main__":
-    worker.run()

@@ -16,7 +16,7 @@ _SECTIONS = {
         "sdk.futures.CurrentRun", "File", "Dataset", "progress", "last_progress",
     ),
     "Clients": ("Client", "client.sync_client.Run", "RunRequest", "AsyncClient"),
-    "Workers": ("Worker",),
+    "Executor": ("Executor",),
 }  # fmt: skip
 """The names of each section, relative to `warrener`. Those with a dot are types that exported names use."""
 
@@ -42,7 +42,10 @@ def render() -> str:
 def _iter_directive(name: str) -> Iterator[str]:
     if name == "shell":  # It is an instance, whose class has the documentation.
         yield from (".. py:data:: warrener.shell", "", "   The instance of `Shell` that workflows use.", "")
-        yield from (".. autoclass:: warrener.sdk.decorators.Shell()", "   :members: __call__, submit, map, submit_map, options")
+        yield from (
+            ".. autoclass:: warrener.sdk.decorators.Shell()",
+            "   :members: __call__, submit, map, submit_map, options",
+        )
     elif name.endswith("Error"):
         yield from (f".. autoexception:: warrener.{name}", "   :show-inheritance:")
     elif inspect.isfunction(getattr(warrener, name, None)):

@@ -164,7 +164,15 @@ class ChaosInstallation:
             self.start("gossip", self.scheduler_hosts[0], "-m", "warrener_services.gossip", **MAIL_SETTINGS)
         for worker_host in self.worker_hosts:
             self.start(f"job-{worker_host.name}", worker_host, "-m", "warrener_services.job_submission")
-            self.start(f"call-{worker_host.name}", worker_host, "-m", "tests.support.load.app")
+            self.start(
+                f"call-{worker_host.name}",
+                worker_host,
+                "-m",
+                "warrener_services.cli",
+                "serve",
+                "app",
+                "tests.support.load.app",
+            )
 
     # ── Processes ────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -20,7 +20,7 @@ from tests.support.transfers import open_transfers
 from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
 from tests.support.worker_harness import FakeScheduler
-from warrener import Worker
+from warrener import task
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId
@@ -36,7 +36,7 @@ from warrener.worker.executor import (
     TaskExecutor,
 )
 from warrener.worker.functions.thread_pool import FunctionThreadPool
-from warrener.worker.functions.worker import FunctionCallExecutor
+from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 from warrener.worker.targets import create_provider
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.job_submission.executor import JobExecutor
@@ -104,17 +104,17 @@ def jobs(directory: Path) -> Iterator[ExecutorTestbed]:
 
 
 def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
-    worker, running, may_end = Worker("tried"), threading.Event(), threading.Event()
+    running, may_end = threading.Event(), threading.Event()
 
-    @worker.function
+    @task(worker="tried")
     def well() -> int:
         return 7
 
-    @worker.function
+    @task(worker="tried")
     def fails() -> None:
         raise ValueError("no")
 
-    @worker.function
+    @task(worker="tried")
     async def waits() -> None:
         running.set()
         try:
@@ -122,7 +122,7 @@ def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
         finally:
             running.clear()
 
-    @worker.function
+    @task(worker="tried")
     def holds() -> None:
         running.set()
         may_end.wait(60)
@@ -131,7 +131,7 @@ def calls(_directory: Path, *, blocks: bool) -> Iterator[ExecutorTestbed]:
     threads, made = FunctionThreadPool(2), list[FunctionCallExecutor]()
 
     def again() -> FunctionCallExecutor:
-        made.append(FunctionCallExecutor(worker, threads))
+        made.append(FunctionCallExecutor(Worker("tried", [well, fails, waits, holds]), threads))
         return made[-1]
 
     def end() -> None:

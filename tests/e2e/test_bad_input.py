@@ -18,10 +18,8 @@ pytestmark = pytest.mark.slow
 APP = """\
 import warrener
 
-worker = warrener.Worker("numbers")
 
-
-@worker.function
+@warrener.task(worker="numbers")
 def double(x: int) -> int:
     return 2 * x
 """

@@ -69,10 +69,8 @@ tasks:
 APP = """\
 import warrener
 
-worker = warrener.Worker("numbers")
 
-
-@worker.function
+@warrener.task(worker="numbers")
 def double(x: int) -> int:
     return 2 * x
 """

@@ -11,6 +11,8 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from concurrent import futures
+from datetime import date
+from fractions import Fraction
 from itertools import repeat
 from pathlib import Path
 
@@ -28,22 +30,20 @@ from pathlib import Path
 
 import warrener
 
-worker = warrener.Worker("sums")
 
-
-@worker.function
+@warrener.task(worker="sums")
 async def add(a: int, b: int = 0) -> int:
     return a + b
 
 
-@worker.function
+@warrener.task(worker="sums")
 def note(name: str, n: int) -> int:
     with open(name, "a") as file:
         file.write(f"{n}\\n")
     return n
 
 
-@worker.function
+@warrener.task(worker="sums")
 async def wait_for(name: str) -> str:
     import asyncio
     Path(name + ".begun").touch()
@@ -56,11 +56,65 @@ async def wait_for(name: str) -> str:
     return name
 
 
-@worker.function
+@warrener.task(worker="sums")
 def breaks(how: str):
     if how == "large":
         return "x" * 70_000
     raise ValueError(f"no such plot: {how}")
+"""
+FLOW = """\
+import os
+from datetime import date
+from fractions import Fraction
+
+from warrener import task, workflow
+
+
+class RefusedError(Exception):
+    pass
+
+
+@task(worker="values")
+async def echo(value, /, *rest):
+    if value == "refuse":
+        raise RefusedError(rest)
+    return value
+
+
+@task(worker="values", isolate=True)
+def echo_apart(value):
+    if value == "refuse":
+        raise RefusedError(())
+    return value
+
+
+@task(worker="values")
+def get_pid():
+    return os.getpid()
+
+
+@task
+def make(value):
+    return value
+
+
+def catch(function, *args):
+    try:
+        function(*args)
+    except Exception as error:
+        return error
+
+
+@workflow
+def flow():
+    values = [(1, {2}), date.max, Fraction(1, 3), b"\\0", "{{ x }}", "secret://a", {"$type": 1}, "x" * 40_000]
+    for function in (echo, echo_apart):
+        assert function.map(values) == function.map(make.submit_map(values)) == values
+        assert make(function.submit(Fraction(1, 3))) == Fraction(1, 3)
+        error = catch(function, "refuse")
+        assert (type(error), error.args) == (RefusedError, ((),))
+    assert "(limit: 409,600)" in str(catch(echo, "x" * 500_000))
+    return [len({get_pid(), get_pid()}), str(catch(echo, "x" * 70_000))[:27]]
 """
 
 
@@ -77,7 +131,7 @@ class UpProcess:
         screen = self.directory / "screen"
         with screen.open("wb") as file:
             self._process = subprocess.Popen(
-                [Path(sys.executable).with_name("warrener"), "up", "--app", "sums", "--app", "images", "--slots", "8"],
+                [Path(sys.executable).with_name("warrener"), "up", "--app=sums", "--app=images", "--app=flow", "--slots=8"],
                 cwd=self.directory, stdout=file, stderr=subprocess.STDOUT,
                 env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_LOAD_THROTTLE": "false"},
             )  # fmt: skip
@@ -93,9 +147,10 @@ class UpProcess:
 def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpProcess]:
     up = UpProcess(tmp_path_factory.mktemp("calls"))
     guide = (ROOT / "docs/how-to/call-functions.md").read_text()
-    (images,) = re.findall(r"^```python\n(from warrener import Worker\n.*?)^```$", guide, re.MULTILINE | re.DOTALL)
+    (images,) = re.findall(r"^```python\n(from warrener import task\n.*?)^```$", guide, re.MULTILINE | re.DOTALL)
     (up.directory / "images.py").write_text(images)
     (up.directory / "sums.py").write_text(APP)
+    (up.directory / "flow.py").write_text(FLOW)
     up.start()
     yield up
     up.kill()
@@ -199,6 +254,35 @@ def test_threads_can_share_client(client: Client) -> None:
     for thread in threads:
         thread.join()
     assert totals == {n: 1225 + 50 * n for n in range(8)}
+
+
+def test_task_object_takes_and_returns_python_values(
+    client: Client, up: UpProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(up.directory)
+    import sums  # type: ignore[import-not-found]
+
+    assert client.call(sums.add, a=(1,), b=(date.min,)).result(60) == (1, date.min)
+    assert list(client.map(sums.add, a=[b"a", b"b"], b=repeat(b"{{"))) == [b"a{{", b"b{{"]
+    assert client.call("sums.add", a=[{"$type": "int", "value": "1"}], b=[]).result(60)[0]["value"] == "1"
+    with pytest.raises(TaskFailedError, match="WARRENER_ALLOW_PICKLE"):
+        client.call(sums.add, a=Fraction(1, 3)).result(60)
+    with pytest.raises(TaskFailedError, match="longer than its timeout"):
+        client.call(sums.wait_for.options(timeout=0.2), name="never").result(60)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("is_embedded", "expected"), [(False, [1, "echo-6: the output has 70,0"]), (True, [2, "None"])]
+)
+def test_workflow_calls_worker_task_like_any_other(
+    up: UpProcess, tmp_path: Path, is_embedded: bool, expected: list[object]
+) -> None:
+    (tmp_path / "flow.py").write_text(FLOW)
+    env = os.environ | {"WARRENER_STATE": str(tmp_path / ".warrener" if is_embedded else up.directory / "state")}
+    command = [sys.executable, "-c", "import flow; print(flow.flow.run())"]
+    done = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, text=True, timeout=200, check=True)
+    assert done.stdout == f"{expected}\n"
 
 
 async def test_async_client_calls_are_awaitable(up: UpProcess) -> None:

@@ -138,7 +138,7 @@ async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
         name: [sys.executable, "-m", f"warrener_services.{name.partition('@')[0]}"]
         for name in ("scheduler@1", "scheduler@2", "gateway", "gossip", "job_submission")
     }
-    commands["replay"] = [sys.executable, "-m", "warrener.replay"]
+    commands["replay"] = [WARRENER, "serve", "app", "warrener.replay"]
     commands["autoscaler"] = [sys.executable, "-m", "warrener_plugins.autoscaler"]
     ports = {name: find_free_port() for name in commands}
     group = {

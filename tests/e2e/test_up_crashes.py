@@ -25,17 +25,15 @@ APP = """\
 import os
 import time
 
-from warrener import Worker
-
-worker = Worker("deadly")
+from warrener import task
 
 
-@worker.function
+@task(worker="deadly")
 def dies():
     os._exit(3)
 
 
-@worker.function
+@task(worker="deadly")
 def sleeps(seconds: float):
     with open("began", "a") as file:
         file.write(".")

@@ -217,13 +217,11 @@ async def test_conflicting_queue_is_reported_and_usable_once_fixed(amqp_url):
 
 APP = """
 import asyncio
-from warrener import Worker
-worker = Worker("calls")
-@worker.function
+from warrener import task
+@task(worker="calls")
 async def nap(seconds: float = 0.0) -> float:
     await asyncio.sleep(seconds)
     return seconds
-worker.run()
 """
 CALL = {
     "workflow": "naps",
@@ -241,7 +239,12 @@ async def run_installation(directory: Path, *, slots: int = 50) -> AsyncIterator
     try:
         (directory / "calls.py").write_text(APP)
         fleet.start("scheduler", "gateway")
-        fleet.run("calls", [sys.executable, str(directory / "calls.py")], WARRENER_SLOTS=str(slots))
+        fleet.run(
+            "calls",
+            [sys.executable, "-m", "warrener_services.cli", "serve", "app", "calls"],
+            PYTHONPATH=str(directory),
+            WARRENER_SLOTS=str(slots),
+        )
         async with AsyncClient(f"unix:{fleet.state}/gateway.sock", token="") as client:
             await (await submit_run(client)).wait(60)
             yield fleet, client

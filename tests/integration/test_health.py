@@ -224,9 +224,9 @@ def test_unusable_default_socket_is_skipped_but_configured_one_is_error(tmp_path
 # ── a full installation ─────────────────────────────────────────────────────────────────────────────────────────
 
 APP = """
-from warrener import Worker
-worker = Worker("images")
-worker.run()
+from warrener import task
+@task(worker="images")
+def thumbnail(): pass
 """
 
 
@@ -243,7 +243,11 @@ def test_every_service_reports_its_health(tmp_path: Path) -> None:
     with LocalInstallation(tmp_path, database="sqlite") as fleet:
         fleet.start()
         (tmp_path / "images.py").write_text(APP)
-        fleet.run("images", [sys.executable, str(tmp_path / "images.py")])
+        fleet.run(
+            "images",
+            [sys.executable, "-m", "warrener_services.cli", "serve", "app", "images"],
+            PYTHONPATH=str(tmp_path),
+        )
 
         def is_healthy() -> bool:
             done = run_health_command(fleet, "--json")

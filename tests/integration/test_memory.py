@@ -13,7 +13,8 @@ import pytest
 
 from tests.support.servers.embedded import start_embedded
 from tests.support.waiting import wait_until
-from warrener import AsyncClient, GatewayUnavailableError, Worker
+from warrener import AsyncClient, GatewayUnavailableError, task
+from warrener.worker.functions.worker import Worker
 
 pytestmark = pytest.mark.slow
 
@@ -40,17 +41,15 @@ def count_objects() -> Counter[str]:
 
 
 async def count_retained_objects(state: Path) -> Counter[str]:
-    worker = Worker("memory")
-
-    @worker.function
+    @task(worker="memory")
     def echo(value: int) -> int:
         return value
 
     async def run_rounds(values: range) -> None:
         for value in values:
             assert await client.call("memory.echo", value=value) == value
-            for name, task in (("call", CALL), ("job", JOB)):
-                workflow = {"workflow": name, "params": {"value": 0}, "tasks": {"only": task}}
+            for name, fields in (("call", CALL), ("job", JOB)):
+                workflow = {"workflow": name, "params": {"value": 0}, "tasks": {"only": fields}}
                 await (await client.submit(workflow, params={"value": value})).result()
 
     async def count_after(values: range) -> Counter[str]:
@@ -58,7 +57,7 @@ async def count_retained_objects(state: Path) -> Counter[str]:
         return count_objects()
 
     async with (
-        start_embedded(state, slots=CONCURRENCY, apps=[worker], with_gateway=True) as installation,
+        start_embedded(state, slots=CONCURRENCY, apps=[Worker("memory", [echo])], with_gateway=True) as installation,
         AsyncClient(installation.settings.listen_url, token="") as client,
     ):
         await wait_until(client.get_health, lambda health: health.store, ignore=GatewayUnavailableError)

@@ -26,19 +26,15 @@ pytestmark = pytest.mark.rabbitmq
 
 PROGRAM = """
 import asyncio
-from warrener import Worker
+from warrener import task
 
-worker = Worker("app")
-
-@worker.function
+@task(worker="app")
 def double(x): return 2 * x
 
-@worker.function
+@task(worker="app")
 async def nap(s):
     await asyncio.sleep(s)
     return "rested"
-
-worker.run()
 """
 
 
@@ -64,8 +60,10 @@ async def run_worker(
     url: str, directory: Path, scheduler: FakeScheduler, **env: str
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     settings = {"BROKER": url, "STATE": str(directory), "WORKER": "w1", "SLOTS": "4", "STOP_TIMEOUT": "10s"}
+    (directory / "program.py").write_text(PROGRAM)
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", PROGRAM, stdout=asyncio.subprocess.DEVNULL,
+        sys.executable, "-m", "warrener_services.cli", "serve", "app", "program",
+        cwd=directory, stdout=asyncio.subprocess.DEVNULL,
         env={**os.environ, **{f"WARRENER_{name}": value for name, value in settings.items()}, **env},
     )  # fmt: skip
     try:

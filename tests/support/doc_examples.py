@@ -37,7 +37,7 @@ class Instructions(BaseModel):
     run: str = ""
     """A script that runs the example. By default, a workflow is submitted, and a Python file is executed."""
     app: bool = False
-    """Whether the example is the module of a `Worker`. The server then runs it for the other examples."""
+    """Whether the example is the module of a worker. The server then runs it for the other examples."""
 
     state: str = "succeeded"
     """The expected state of a YAML workflow's run."""

@@ -15,11 +15,11 @@ from bs4 import BeautifulSoup
 from tests.support.servers.embedded import start_embedded
 from tests.support.servers.process import HOST, find_free_port
 from tests.support.waiting import wait_until
-from warrener import Worker
 from warrener.api.login import LoginUrlView
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
+from warrener.worker.functions.worker import Worker
 
 
 @dataclass(frozen=True)

@@ -139,7 +139,7 @@ def start_fleet() -> Iterator[Adapter]:
         os.environ.update(servers.settings)
         for service in ("scheduler", "job_submission"):
             stack.enter_context(run_process(service, "warrener", "serve", service))
-        stack.enter_context(run_process("worker", sys.executable, "-m", _APP))
+        stack.enter_context(run_process("worker", "warrener", "serve", "app", _APP))
         with (
             run_process("gateway", "warrener", "serve", "gateway") as gateway,
             _connect(gateway, ClientAdapter) as adapter,

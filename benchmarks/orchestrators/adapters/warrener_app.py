@@ -1,14 +1,8 @@
 """Warrener's worker for the function tasks."""
 
-from warrener import Worker
-
-worker = Worker("bench")
+from warrener import task
 
 
-@worker.function
+@task(worker="bench")
 def increment(value: int) -> int:
     return value + 1
-
-
-if __name__ == "__main__":
-    worker.run()

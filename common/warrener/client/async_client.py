@@ -25,7 +25,7 @@ from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.endpoints.users import UserApi
-from warrener.client.function_calls import FunctionCallManager, RemoteFunction
+from warrener.client.function_calls import FunctionCallManager, RemoteFunction, WorkerFunction
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
@@ -72,7 +72,11 @@ class AsyncClient(
         super().__init__(AsyncGatewayConnection(address, overload_timeout_s, on_busy))
         self._batcher = RunSubmissionBatcher(self._connection.send)
         self.calls = FunctionCallManager(
-            self._connection.send, self._batcher, owner=self._run_owner, overload_timeout_s=overload_timeout_s
+            self._connection.send,
+            self._batcher,
+            owner=self._run_owner,
+            overload_timeout_s=overload_timeout_s,
+            is_local=lambda: self._connection.is_local,
         )
 
     async def __aenter__(self) -> Self:
@@ -87,15 +91,15 @@ class AsyncClient(
         await self._connection.close()
 
     def call(
-        self, function: str, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
+        self, function: WorkerFunction, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
     ) -> asyncio.Task[Json]:
         """Call a function on a user's own worker, for example `client.call("images.thumbnail", path="a.png")`.
 
         Args:
-            function: The name of the function, as `app.function`.
+            function: A task that has the option `worker`, or its name as `app.function`.
             once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
             task: Additional task fields, such as `retries` and `timeout`.
-            **args: The function's arguments, which must be JSON values.
+            **args: The function's arguments, which must be JSON values if the function is given by name.
 
         Returns:
             A future for the function's return value. If the function fails, the future raises `TaskFailedError` with
@@ -105,7 +109,7 @@ class AsyncClient(
 
     def map(
         self,
-        function: str,
+        function: WorkerFunction,
         /,
         *,
         in_flight: int = DEFAULT_IN_FLIGHT,
@@ -118,7 +122,7 @@ class AsyncClient(
         An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`.
 
         Args:
-            function: The name of the function, as `app.function`.
+            function: A task that has the option `worker`, or its name as `app.function`.
             in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
             once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
             task: Additional task fields, such as `retries` and `timeout`.

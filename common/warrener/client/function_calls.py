@@ -26,9 +26,17 @@ from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFound
 from warrener.core.ids import sanitize_name
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
+from warrener.sdk.decorators import TaskFunction
+from warrener.sdk.encoding import VALUES_DIR
+from warrener.sdk.serialization import UNLIMITED, Decoder, Encoder
+from warrener.sdk.storage import ConstantStore, ValueStore
+from warrener.sdk.task_fields import FieldBuilder
 
-Arguments = Mapping[str, Json]
+WorkerFunction = str | TaskFunction[..., Any]
+"""A task that has the option `worker`, or its name as `app.function`."""
+Arguments = Mapping[str, Any]
 """The keyword arguments of a call."""
+_NO_VALUES = ValueStore(VALUES_DIR)
 _MAX_POLLS = 4
 """The maximum number of concurrent requests that poll for results.
 
@@ -47,17 +55,35 @@ class RemoteFunction:
 
     name: str
     definition: str
+    is_encoded: bool = False
+    """Whether it takes and returns Python values, and not only JSON."""
 
     @classmethod
-    def create(cls, name: str, *, once: bool = False, task: Mapping[str, Any] | None = None) -> RemoteFunction:
+    def create(
+        cls, function: WorkerFunction, *, once: bool = False, task: Mapping[str, Any] | None = None
+    ) -> RemoteFunction:
         """Build the workflow for a function. `task` holds additional task fields, such as `retries` and `timeout`."""
-        call = {"function": name, "args": "{{ params.args }}"} | ({"once": once} if once else {})
+        if isinstance(function, str):
+            fields: dict[str, Any] = {"call": {"function": function}}
+        elif isinstance(function, TaskFunction) and function.settings.get("worker"):
+            fields = FieldBuilder(function.settings, {}, id).build_call_fields(function.__name__)
+        else:
+            raise TypeError(f"{function!r} has no worker; use @task(worker=…), or call it with warrener.Executor")
+        name, call = fields["call"]["function"], fields["call"] | {"args": "{{ params.args }}"}
+        call |= {"once": True} if once else {}
         text = json.dumps(
             {key: value for key, value in (task or {}).items() if value is not None}, default=timedelta.total_seconds
         )
-        tasks = {name.rpartition(".")[2].strip("_") or "call": {"call": call, **json.loads(text)}}
+        tasks = {name.rpartition(".")[2].strip("_") or "call": {**fields, "call": call, **json.loads(text)}}
         workflow = {"workflow": _derive_workflow_name(name), "params": {"args": {"type": "object"}}, "tasks": tasks}
-        return cls(name, requests.serialize_definition(workflow))
+        return cls(name, requests.serialize_definition(workflow), is_encoded="is_encoded" in call)
+
+    def encode_arguments(self, args: Arguments) -> dict[str, Json]:
+        """Return the arguments of a call as JSON, or raise `SerializationError`."""
+        if not self.is_encoded:
+            return dict(args)
+        encoder = Encoder(ConstantStore())
+        return {name: encoder.encode(value, UNLIMITED, name=f"the argument {name}") for name, value in args.items()}
 
     def zip_arguments(self, arguments: Mapping[str, Iterable[Json]], in_flight: int) -> Iterator[Arguments]:
         """Return an iterator over the arguments of each call in a `map`. It stops with the shortest iterable.
@@ -120,8 +146,13 @@ class FunctionCallManager:
         *,
         owner: str | None,
         overload_timeout_s: float,
+        is_local: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down."""
+        """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down.
+
+        `is_local` returns whether the server is the user's own, whose pickles may be loaded.
+        """
+        self._is_local = is_local
         self._send, self._batcher, self._owner, self._overload_timeout_s = send, batcher, owner, overload_timeout_s
         self._active_calls: set[asyncio.Task[Any]] = set()
         self._result_futures: dict[str, asyncio.Future[RunResult]] = {}
@@ -139,8 +170,12 @@ class FunctionCallManager:
         assert task is not None
         self._active_calls.add(task)
         try:
-            run = await self._submit(function, RunRequest(key=secrets.token_hex(10), params={"args": dict(args)}))
-            return function.get_output(await self._wait_for_result(run.id))
+            params = {"args": function.encode_arguments(args)}
+            run = await self._submit(function, RunRequest(key=secrets.token_hex(10), params=params))
+            output = function.get_output(await self._wait_for_result(run.id))
+            if not function.is_encoded:
+                return output
+            return Decoder(_NO_VALUES, may_import=False, trusts_all=self._is_local()).decode(output)
         finally:
             self._active_calls.discard(task)
 

@@ -46,6 +46,7 @@ from warrener.core.json_utils import Json
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
     from warrener.client.blocking_function_calls import FunctionCallThread
+    from warrener.client.function_calls import WorkerFunction
 
 
 class Run(BlockingWrapper[AsyncRun]):
@@ -315,15 +316,15 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     # Function calls
 
     def call(
-        self, function: str, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
+        self, function: WorkerFunction, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
     ) -> Future[Json]:
         """Call a function on a user's own worker, for example `client.call("images.thumbnail", path="a.png")`.
 
         Args:
-            function: The name of the function, as `app.function`.
+            function: A task that has the option `worker`, or its name as `app.function`.
             once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
             task: Additional task fields, such as `retries` and `timeout`.
-            **args: The function's arguments, which must be JSON values.
+            **args: The function's arguments, which must be JSON values if the function is given by name.
 
         Returns:
             A future for the function's return value. If the function fails, the future raises `TaskFailedError` with
@@ -336,7 +337,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
     def map(
         self,
-        function: str,
+        function: WorkerFunction,
         /,
         *,
         in_flight: int = DEFAULT_IN_FLIGHT,
@@ -349,7 +350,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
         An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`.
 
         Args:
-            function: The name of the function, as `app.function`.
+            function: A task that has the option `worker`, or its name as `app.function`.
             in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
             once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
             task: Additional task fields, such as `retries` and `timeout`.

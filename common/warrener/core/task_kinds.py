@@ -43,12 +43,6 @@ SITE_BOUND_KINDS = frozenset({TaskKind.ENV, TaskKind.STAGE, TaskKind.JOB})
 MAX_OUTPUT_BYTES = 64 * 1024
 """The maximum size of a task's output as JSON. Larger data must be staged as files."""
 
-REGISTRATION_ATTRIBUTE = "__warrener__"
-"""The attribute set on a function registered with a `Worker`.
-
-It holds the function's name in workflows and the function itself.
-"""
-
 
 RECREATE_SUFFIX, DELETE_SUFFIX = "[recreate]", "[delete][]"
 """What is appended to a task's name for the tasks that create its outputs again, and that delete temporary ones."""

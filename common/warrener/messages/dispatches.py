@@ -142,7 +142,7 @@ class ClaimGrant(AttemptScopedModel):
     The dispatch cannot carry this value, because a run has no site before its first grant.
     """
     pickle_key: ShortString = ""
-    """For a job, the key for its pickled values. It depends on the pool of the worker that has claimed it."""
+    """For a job or a driver's call, the key for its pickled values. It depends on the worker's pool."""
 
 
 class ClaimRejection(AttemptScopedModel):

@@ -20,7 +20,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from warrener.sdk.encoding import TAG, VALUE, SerializationError, get_digest, get_tag, iter_references, to_readable
 from warrener.sdk.futures import Future
-from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, Placeholder
+from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, UNLIMITED, Decoder, Encoder, Placeholder
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_tree, list_tree
 from warrener.sdk.task_fields import escape, iter_leaves
 
@@ -143,11 +143,16 @@ class CallValues:
     # ── Arguments ──
 
     def encode_arguments(
-        self, arguments: Mapping[str, Any], on_future: Callable[[Future[Any]], object], *, is_stored: bool
+        self,
+        arguments: Mapping[str, Any],
+        on_future: Callable[[Future[Any]], object],
+        *,
+        is_stored: bool,
+        is_inline: bool = False,
     ) -> dict[str, Any]:
         """Return the `nodes` of some arguments, their `paths` and their stored `values`, and report their futures.
 
-        Unless `is_stored`, the result only serves to identify the call.
+        Unless `is_stored`, the result only serves to identify the call. With `is_inline`, it needs no files.
 
         Raises:
             SerializationError: If an argument cannot be passed on.
@@ -163,6 +168,8 @@ class CallValues:
         def capture_path(path: Any) -> dict[str, Any] | None:
             paths.append(str(path))
             is_copy = str(path).startswith(f"{self._fetched_dir}/") and os.path.exists(str(path))
+            if is_copy and is_inline:
+                raise SerializationError("a worker cannot get a file from a task's private directory; pass its content")
             return {TAG: "file", VALUE: self._store.add_path(str(path), link=False)} if is_copy else None
 
         self._store.written = values = list[str]()
@@ -173,11 +180,9 @@ class CallValues:
             for_definition=True,
             pickle_key=self.pickle_key,
         )
-        nodes = {}
+        nodes, limit = {}, UNLIMITED if is_inline else INLINE_ITEM_BYTES
         for name, value in arguments.items():
-            nodes[name] = encoder.encode(
-                value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result"
-            )
+            nodes[name] = encoder.encode(value, limit, name=f"the argument {name}" if name else "the result")
         self._store.written = []
         return {"nodes": nodes, "paths": paths, "values": values}
 
@@ -204,7 +209,7 @@ class CallValues:
         return [*arguments["paths"], *(text for text in texts if "*" not in text and "\0" not in text)]
 
     def complete_arguments(
-        self, arguments: Mapping[str, Any], get_result: Callable[[str], tuple[bool, Any]]
+        self, arguments: Mapping[str, Any], get_result: Callable[[str], tuple[bool, Any]], *, is_inline: bool
     ) -> tuple[dict[str, Any], list[str]]:
         """Return the `kwargs` of a job, and the digests of the values that are stored here for them.
 
@@ -217,15 +222,16 @@ class CallValues:
                 return None
             is_encoded, result = get_result(node[VALUE])
             if not is_encoded:
-                encoded = self.encode_arguments({"result": result}, id, is_stored=True)
+                encoded = self.encode_arguments({"result": result}, id, is_stored=True, is_inline=is_inline)
                 result = encoded["nodes"]["result"]
                 values.extend(encoded["values"])
             return {TAG: "result", VALUE: result}
 
         nodes = _replace_tags(arguments["nodes"], fill)
-        self._store.written, encoder = values, Encoder(self._store)
-        nodes = {name: encoder.shrink(self._attach_files(node), INLINE_BYTES) for name, node in nodes.items()}
-        self._store.written = []
+        if not is_inline:
+            self._store.written, encoder = values, Encoder(self._store)
+            nodes = {name: encoder.shrink(self._attach_files(node), INLINE_BYTES) for name, node in nodes.items()}
+            self._store.written = []
         return {name: {TAG: "result", VALUE: _escape_templates(node)} for name, node in nodes.items()}, values
 
     def _attach_files(self, node: Any) -> Any:
@@ -297,7 +303,7 @@ class CallValues:
 
     def encode_state(self, state: Mapping[str, Any]) -> Any:
         """Return the JSON form of a workflow's state, or raise `SerializationError` if it is too large."""
-        node = Encoder(ConstantStore(), pickle_key=self.pickle_key).encode(state, 2**62, name="the state")
+        node = Encoder(ConstantStore(), pickle_key=self.pickle_key).encode(state, UNLIMITED, name="the state")
         if (size_bytes := len(json.dumps(node))) > MAX_STATE_BYTES:
             raise SerializationError(
                 f"the state has {size_bytes:,} bytes (limit: {MAX_STATE_BYTES:,}); keep a path in it instead"

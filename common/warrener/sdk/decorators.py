@@ -24,7 +24,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 
 from warrener.sdk.futures import Future, Request, find_runner, get_runner
-from warrener.sdk.options import TaskOptions, WorkflowOptions
+from warrener.sdk.options import COMMON_OPTIONS, WORKER_OPTIONS, TaskOptions, WorkflowOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
@@ -141,7 +141,9 @@ class TaskFunction(DecoratedFunction[P, R_co]):
             TypeError: If there is no such option.
         """
         validate_option_names(options, TaskOptions)
-        return TaskFunction(self.function, {**self.settings, **options})
+        if "isolate" in options:
+            raise _build_error("the worker decides whether a function is isolated; set isolate in @task")
+        return TaskFunction(self.function, _check_option_kinds({**self.settings, **options}))
 
     def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
         return Request("task", self, self.settings, args, kwargs)
@@ -251,7 +253,7 @@ def task(function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
         return lambda decorated: task(decorated, **options)
     if _validate_function(function, "task") & (_GENERATOR_FLAG | _ASYNC_GENERATOR_FLAG):
         raise _build_error(f"{function.__name__} is a generator, which cannot be a task; return a list instead")
-    return TaskFunction(function, options)
+    return TaskFunction(function, _check_option_kinds(options))
 
 
 @overload
@@ -271,7 +273,9 @@ def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any
         TypeError: If there is no such option, or if the function cannot be a workflow.
     """
     validate_option_names(options, WorkflowOptions)
-    validate_option_names(options.get("defaults") or {}, TaskOptions)
+    validate_option_names(defaults := options.get("defaults") or {}, TaskOptions)
+    if name := next((name for name in WORKER_OPTIONS if name in defaults), None):
+        raise _build_error(f"{name} cannot be a default, because a worker finds its functions by it; set it in @task")
     if function is None:
         return lambda decorated: workflow(decorated, **options)
     if _validate_function(function, "workflow") & (_GENERATOR_FLAG | _COROUTINE_FLAG | _ASYNC_GENERATOR_FLAG):
@@ -358,6 +362,8 @@ class Shell:
             TypeError: If there is no such option.
         """
         validate_option_names(options, TaskOptions)
+        if name := next((name for name in WORKER_OPTIONS if options.get(name)), None):
+            raise _build_error(f"the option {name} applies only to functions")
         return Shell({**self.settings, **options})
 
     def _build_request(self, command: str, inputs: Any, outputs: Any, values: dict[str, Any]) -> Request:
@@ -386,6 +392,16 @@ def validate_option_names(options: Mapping[str, Any], known: type) -> None:
             similar = get_close_matches(name, known.__annotations__, 1)
             advice = f"did you mean {similar[0]!r}?" if similar else f"use {', '.join(known.__annotations__)}"
             raise _build_error(f"there is no option {name!r}; {advice}")
+
+
+def _check_option_kinds(options: TaskOptions) -> TaskOptions:
+    """Return the options of a task, or raise `TypeError` if one does not apply to where it runs."""
+    for name in (name for name, value in options.items() if value is not None and name not in COMMON_OPTIONS):
+        if options.get("worker") and name not in WORKER_OPTIONS:
+            raise _build_error(f"{name} does not apply with worker=, because the worker's process is already running")
+        if not options.get("worker") and name in WORKER_OPTIONS:
+            raise _build_error(f'{name} applies only to a task that has a worker, as in @task(worker="images")')
+    return options
 
 
 def _validate_function(function: Any, role: str) -> int:

@@ -36,6 +36,7 @@ from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.exceptions import build_exception
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
+from warrener.sdk.job import FUNCTION_ARGUMENT
 from warrener.sdk.task_fields import (
     FieldBuilder,
     apply_defaults,
@@ -187,9 +188,13 @@ class Driver:
         values: Encodes arguments, and decodes results.
         run_id: The ID of the run.
         software: The contents of the requirements files that software options name; see `get_software_key`.
+        has_workers: Whether long-running workers can join the server. Otherwise their tasks run as jobs.
     """
 
-    def __init__(self, host: Host, values: CallValues, run_id: str, software: Mapping[str, Any]) -> None:
+    def __init__(
+        self, host: Host, values: CallValues, run_id: str, software: Mapping[str, Any], *, has_workers: bool = True
+    ) -> None:
+        self._has_workers = has_workers
         self._host, self._values, self._run_id, self._software = host, values, run_id, software
         self._entries = deque[Mapping[str, Any]]()
         self._position = self._ends = 0
@@ -444,7 +449,9 @@ class Driver:
             call.fields, extra = self._host.locate_function(request.subject)
             given = {**given, **extra}
         futures = list[Future[Any]]()
-        call.arguments = self._values.encode_arguments(given, futures.append, is_stored=call.kind == "task")
+        call.arguments = self._values.encode_arguments(
+            given, futures.append, is_stored=call.kind == "task", is_inline=bool(options.get("worker"))
+        )
         replace_futures(options, futures.append)
         call.after = [need.call for need in needs]
         call.needs = [*dict.fromkeys([*(future.call for future in futures), *call.after])]
@@ -517,10 +524,11 @@ class Driver:
         if call.kind == "wait":
             call.fields = {**to_json(request.subject), **builder.build_task_fields()}
             return
-        if worker := request.options.get("worker"):
-            if call.kind != "task":
-                raise ValueError("only a function can have the option worker")
-            call.fields = {"call": {"function": f"{worker}.{request.subject.__name__}"}, **builder.build_task_fields()}
+        if call.kind == "task" and request.options.get("worker") and self._has_workers:
+            fields = builder.build_call_fields(request.subject.__name__)
+            fields["call"]["fingerprint"] = call.fields["fingerprint"]
+            call.fields = drop_empty({"description": describe(request.subject), "cache": False, **fields})
+            call.arguments["nodes"].pop(FUNCTION_ARGUMENT, None)
             return
         fields = builder.build_job_fields(self._software)
         if call.kind == "shell":
@@ -723,12 +731,15 @@ class Driver:
         task, values = dict(call.fields), list[str]()
         try:
             if call.kind == "task":
-                arguments, values = self._values.complete_arguments(call.arguments, self._get_argument)
+                is_inline = bool(call.request.options.get("worker"))
+                get_result = partial(self._get_argument, is_inline=is_inline)
+                arguments, values = self._values.complete_arguments(call.arguments, get_result, is_inline=is_inline)
                 task |= {"call": {**task["call"], "args": arguments}} if "call" in task else {"kwargs": arguments}
         except SerializationError as error:
             return described | {"problem": str(error)}
         if (size_bytes := len(json.dumps(task))) > MAX_CALL_BYTES:
-            return described | {"problem": f"the call has {size_bytes:,} bytes; pass a directory or a pattern instead"}
+            problem = f"the call has {size_bytes:,} bytes (limit: {MAX_CALL_BYTES:,}); pass a path or a pattern instead"
+            return described | {"problem": problem}
         sources = [one for need in call.sources for one in (need.coroutine.awaited_files if need.coroutine else [need])]
         shown = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
         return described | {
@@ -742,10 +753,10 @@ class Driver:
             "values": values,
         }
 
-    def _get_argument(self, name: str) -> tuple[bool, Any]:
+    def _get_argument(self, name: str, *, is_inline: bool) -> tuple[bool, Any]:
         """Return whether the result of the call with this name is encoded, and that result."""
         call = self._calls[name]
-        if call.kind != "task":
+        if call.kind != "task" or is_inline:
             return False, self.get_value(call)
         assert call.end is not None
         return True, self._values.adopt(call.end.get("output"), call.source, restore=self._must_restore(call))

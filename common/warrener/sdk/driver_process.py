@@ -65,7 +65,7 @@ class DriverProcess:
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
         )
         self._run_id = request["task"].partition("/")[0]
-        self._driver = Driver(self, values, self._run_id, self._catalog["software"])
+        self._driver = Driver(self, values, self._run_id, self._catalog["software"], has_workers=request["has_workers"])
         self._watcher: FileWatcher | None = None
 
     def run(self) -> NoReturn:

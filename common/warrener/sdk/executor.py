@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from warrener.sdk.decorators import validate_option_names
 from warrener.sdk.futures import find_runner
-from warrener.sdk.options import TaskOptions
+from warrener.sdk.options import WORKER_OPTIONS, TaskOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
-_UNSUPPORTED_OPTIONS = ("worker", "isolate", "once", "needs", "outputs", "produces", "max_parallel")
+_UNSUPPORTED_OPTIONS = (*WORKER_OPTIONS, "needs", "outputs", "produces", "max_parallel")
 
 
 class Executor(futures.Executor):

@@ -78,12 +78,18 @@ class TaskOptions(TypedDict, total=False):
 
     worker: str | None
     """The name of a long-running worker that has loaded the function. By default, each call gets a new process."""
+    isolate: bool | None
+    """With `worker`, whether the function runs in a subprocess, which can be stopped. Only for `@task`."""
+    once: bool | None
+    """With `worker`, whether each attempt of a `Client.call` is confirmed first, so that it cannot start twice."""
     name: str | None
     """The name of the task in a run. The default is the name of the function, or of the command's program."""
     needs: object
     """A future, or a list of futures, to wait for without receiving the value. Only for `options`."""
     retries: int | Mapping[str, Any] | None
     """The number of retries after the first attempt, or a policy such as `{"count": 3, "delay": "1m"}`."""
+    on_lost: Literal["retry", "hold", "fail"] | None
+    """What happens if the worker is lost during an attempt. By default, the task runs again."""
     timeout: Duration | None
     """How long one attempt may run."""
     cache: bool | Duration | Mapping[str, Any] | None
@@ -136,6 +142,15 @@ class TaskOptions(TypedDict, total=False):
     """What to wait for before the task starts: a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping."""
     produces: str | Sequence[str] | None
     """The data set partitions that the task announces when it succeeds. They can contain placeholders."""
+
+
+WORKER_OPTIONS = ("worker", "isolate", "once")
+"""The options that apply only to the functions of a long-running worker."""
+COMMON_OPTIONS = (
+    "name", "needs", "retries", "on_lost", "timeout", "cache", "priority", "task_class", "deadline", "limits",
+    "max_parallel", "awaits", "produces",
+)  # fmt: skip
+"""Those that apply to such functions and to jobs. The rest apply only to jobs."""
 
 
 class WorkflowOptions(TypedDict, total=False):

@@ -34,6 +34,9 @@ INLINE_BYTES = 32 * 1024
 INLINE_ITEM_BYTES = 4 * 1024
 """The same for an item of a map. It is lower, because a map can have many."""
 
+UNLIMITED = 2**62
+"""The limit with which nothing is stored in a file."""
+
 _LINE_BYTES = 1024 * 1024
 """The size above which an item of a stored list gets a file of its own."""
 _REFERENCE_BYTES = 160
@@ -285,9 +288,8 @@ class Encoder:
             ) from None
         parts = pickling.sign(self._pickle_key, data), data
         # A constant is trusted because its file is in the code package.
-        node, size = self._encode_binary(
-            "pickle", lambda file: file.writelines(parts), len(data), 0 if self._for_definition else limit
-        )
+        limit = 0 if self._for_definition and limit != UNLIMITED else limit
+        node, size = self._encode_binary("pickle", lambda file: file.writelines(parts), len(data), limit)
         return {**node, "class": re.sub(r"[^\w.]", "", name)}, size + len(name) + 12
 
     def _encode_object(self, value: Any, kind: Any, limit: int) -> Sized:
@@ -320,7 +322,7 @@ def to_plain_json(value: Any) -> Any:
     Raises:
         SerializationError: If the value has no such form, as for a data frame.
     """
-    return to_plain(Encoder(ConstantStore()).encode(value, 2**62))
+    return to_plain(Encoder(ConstantStore()).encode(value, UNLIMITED))
 
 
 def _find_class_name(cls: type) -> str | None:

@@ -168,11 +168,18 @@ class FieldBuilder:
         units = limits.items() if isinstance(limits, dict) else ((name, 1) for name in as_list(limits))
         return drop_empty({
             **{name: to_json(get(name)) for name in ("retries", "timeout", "priority", "deadline", "task_class")},
+            "on_lost": get("on_lost"),
             "cache": cache if cache is None or isinstance(cache, (bool, dict)) else {"ttl": cache},
             "limits": [{"name": escape(self._format(name)), "units": count} for name, count in units],
             "awaits": [self._build_condition(condition) for condition in as_list(get("awaits"))],
             "produces": [escape(self._format(dataset)) for dataset in as_list(get("produces"))],
         })  # fmt: skip
+
+    def build_call_fields(self, function: str) -> dict[str, Any]:
+        """Return the fields of a call to a long-running worker, without its arguments."""
+        get = self._get_option
+        call = drop_empty({"function": f"{get('worker')}.{function}", "is_encoded": True, "once": get("once")})
+        return {**self.build_task_fields(), "call": call}
 
     def build_job_fields(self, software: Mapping[str, Any]) -> dict[str, Any]:
         """Return the fields of a job, without its command. `software` has the contents of requirements files."""

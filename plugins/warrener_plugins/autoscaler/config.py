@@ -32,7 +32,7 @@ from warrener.workflows.loader import parse_yaml
 from warrener_plugins.autoscaler.policy import ScalingPolicy
 
 _APP_QUEUE_PATTERN = re.compile(r"call\.(.+)")
-_QUEUE_HINT = 'write env, stage, job, or call.APP for the functions of Worker("APP")'
+_QUEUE_HINT = 'write env, stage, job, or call.APP for the functions with @task(worker="APP")'
 
 
 class AutoscalerSettings(Settings):
@@ -156,7 +156,9 @@ class ScalingGroupConfig(_StrictModel):
             and not self.processes.argv
             and any(task_queue not in SERVICE_BY_KIND for task_queue in self.serves)
         ):
-            raise ValueError("processes: a group that serves calls needs argv, for example [python, images.py]")
+            raise ValueError(
+                "processes: a group that serves calls needs argv, for example [warrener, serve, app, images]"
+            )
         return self
 
     def build_policy(self, slots: int) -> ScalingPolicy:

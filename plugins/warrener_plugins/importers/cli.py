@@ -38,7 +38,7 @@ access to it. With --check, the exit code is 1 if a line is unsupported.
 Each task sleeps for its recorded duration. With --real, it does so as a job in its own process. Otherwise it is a \
 cheap function call, which needs a worker for the replay app:
   warrener up --app warrener.replay --slots 32
-  python -m warrener.replay               # in a cluster
+  warrener serve app warrener.replay      # in a cluster
 """
 _DEFAULT_FORMAT = "wfformat"
 _MAX_HEADER_COMMENTS = 1000

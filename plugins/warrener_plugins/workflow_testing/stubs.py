@@ -249,6 +249,7 @@ class StubbingJobExecutor(JobExecutor):
 
     def __init__(self, stubs: Stubs, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.disable_workers()
         self._stubs, self._has_replayed = stubs, False
 
     async def execute(self, assignment: AssignedAttempt) -> Json:

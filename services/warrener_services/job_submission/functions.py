@@ -61,6 +61,8 @@ class FunctionJobs:
 
     def __init__(self, job_files: JobFiles, remote_python: str = "python3") -> None:
         self._files, self._site, self._remote_python = job_files, job_files.stores.site, remote_python
+        self.has_workers = True
+        """See `warrener.sdk.driver.Driver`."""
 
     def get_support_dir(self, dispatch: Dispatch) -> Path:
         """Return where a job finds the entries of `list_support`."""
@@ -95,6 +97,7 @@ class FunctionJobs:
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
             "is_driver": spec.is_driver,
+            "has_workers": self.has_workers,
         }
         text = dump_json(request)
         parts = (text[start : start + _ENV_VALUE_CHARS] for start in range(0, len(text), _ENV_VALUE_CHARS))

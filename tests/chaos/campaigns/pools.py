@@ -35,7 +35,7 @@ from warrener.core.pools import get_worker_pool
 DESCRIPTION = "one of two worker pools is rotated, revoked and added again under load"
 MINUTES = 4.0
 _POOLS_BY_PROJECT = {"lab": {"lab"}, "west": {"west"}, "shared": {"lab", "west"}}
-_WORKER_MODULES = {"job": "warrener_services.job_submission", "call": "tests.support.load.app"}
+_WORKER_MODULES = {"job": "warrener_services.job_submission", "call": "warrener serve app tests.support.load.app"}
 _WORKFLOW = {
     "workflow": "pools",
     "tasks": {
@@ -85,7 +85,7 @@ class _PoolCampaign(TrialRecorder):
                 "WARRENER_STATE": str(state),
                 "WARRENER_STORE": "",
             }
-            installation.run(name, [sys.executable, "-m", module], **settings)
+            installation.run(name, [sys.executable, "-m", *module.split()], **settings)
 
     def delete_user(self, printed: subprocess.CompletedProcess[str]) -> None:
         self.installation.rabbitmq.ctl("delete_user", *re.findall(r"delete_user (\S+)", printed.stdout))

@@ -46,7 +46,7 @@ class KillableInstallation(Protocol):
 class MultiProcessInstallation:
     """One process for each service, with a private RabbitMQ node and PostgreSQL server."""
 
-    app = (sys.executable, "-m", "tests.support.load.app")
+    app = (sys.executable, "-m", "warrener_services.cli", "serve", "app", "tests.support.load.app")
     targets: tuple[str, ...] = ("scheduler", "job_submission", "app", "gateway", "data_staging", "env_setup")
 
     def __init__(self, directory: Path, settings_env: Mapping[str, str] = FAST_SETTINGS) -> None:

@@ -12,12 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from scripts.orchestrator.history.log import append_entry
-from warrener import Worker
-
-worker = Worker("load")
+from warrener import task
 
 
-@worker.function
+@task(worker="load")
 async def double(n: int, run: str, task: str, history: str, seconds: float = 0.0) -> int:
     """Return 2n after `seconds`. Log the start and the host to the history, and also the end if the call slept."""
     about = {"kind": "call", "run": run, "task": task, "attempt": 0, "host": socket.gethostname()}
@@ -28,7 +26,7 @@ async def double(n: int, run: str, task: str, history: str, seconds: float = 0.0
     return 2 * n
 
 
-@worker.function
+@task(worker="load")
 async def plain(n: int, seconds: float = 0.0) -> int:
     """Return 2n without logging to the history, for loads of thousands of calls where only the results are checked."""
     if seconds:
@@ -36,7 +34,7 @@ async def plain(n: int, seconds: float = 0.0) -> int:
     return 2 * n
 
 
-@worker.function
+@task(worker="load")
 async def add(tasks: dict[str, Any]) -> dict[str, Any]:
     """Return the output with which a task adds `tasks` to its run."""
     return {"tasks": tasks}
@@ -46,24 +44,20 @@ class Panic(BaseException):
     """An exception that does not derive from `Exception`, like the panics of Rust extension modules."""
 
 
-@worker.function
+@task(worker="load")
 async def escape(error: str) -> None:
     """Raise an error that is not an `Exception`: the built-in with this name if there is one, otherwise `Panic`."""
     raise getattr(builtins, error, Panic)
 
 
-@worker.function
+@task(worker="load")
 async def block(n: int, seconds: float) -> int:
     """Return 2n after blocking the event loop for `seconds`."""
     time.sleep(seconds)
     return 2 * n
 
 
-@worker.function
+@task(worker="load")
 def die() -> None:
     """Kill the worker process."""
     os.kill(os.getpid(), signal.SIGKILL)
-
-
-if __name__ == "__main__":
-    worker.run()

@@ -43,6 +43,7 @@ from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.signing import create_keys
 from warrener.runtime.service import run_until_stopped
 from warrener.targets.local import stop_all_jobs
+from warrener_services.cli.launch.app_loader import load_apps
 from warrener_services.data_staging.__main__ import run as run_staging_worker
 from warrener_services.gossip.__main__ import run as run_gossip
 from warrener_services.job_submission.__main__ import run as run_job_worker
@@ -54,19 +55,23 @@ _GATEWAY_MODULES = ("warrener_services.gateway", "warrener_plugins.provenance")
 Service = Callable[[Settings], Awaitable[None]]
 
 
+def _serve(app: str) -> Any:
+    return load_apps([f"{functions.__name__}:{app}"])[0].serve
+
+
 def _list_workers(*, with_hostile: bool) -> Iterator[tuple[Service, dict[str, Any]]]:
     """Yield the function that runs each worker, and the settings in which the worker differs from the others."""
     for number, rack in ((1, "a1"), (2, "a1"), (3, "b4")):
         size = {"slots": 2, "cpus": 32, "memory": 128 * 2**30}
         yield run_job_worker, {"host": f"node-{number:02}", "labels": (f"rack={rack}", "ssd"), **size}
     yield run_staging_worker, {"host": "transfer-01", "slots": 8}
-    yield functions.warehouse.serve, {"host": "etl-01", "slots": 8, "build": "4f2c9e1"}
-    yield functions.imagery.serve, {"host": "node-02", "slots": 4, "labels": ("rack=a1", "ssd")}
+    yield _serve("warehouse"), {"host": "etl-01", "slots": 8, "build": "4f2c9e1"}
+    yield _serve("imagery"), {"host": "node-02", "slots": 4, "labels": ("rack=a1", "ssd")}
     for host in ("gpu-01", "gpu-02"):
-        yield functions.training.serve, {"host": host, "slots": 2, "labels": ("gpu=a100",)}
+        yield _serve("training"), {"host": host, "slots": 2, "labels": ("gpu=a100",)}
     if with_hostile:
         text = hostile.SHORT_TEXT
-        yield functions.hostile.serve, {"worker": "hostile", "host": text, "labels": (f"{text}={text}",), "build": text}
+        yield _serve("hostile"), {"worker": "hostile", "host": text, "labels": (f"{text}={text}",), "build": text}
 
 
 def _install_programs(directory: Path) -> None:

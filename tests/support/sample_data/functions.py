@@ -7,12 +7,7 @@ import sys
 from random import Random
 from typing import Any
 
-from warrener import Worker, progress
-
-warehouse = Worker("warehouse")
-imagery = Worker("imagery")
-training = Worker("training")
-hostile = Worker("hostile")
+from warrener import progress, task
 
 _LEVEL_COLOURS = {"DEBUG": 2, "INFO": 32, "WARNING": 33, "ERROR": 31}
 
@@ -34,7 +29,7 @@ async def _keep_running(fraction: float, message: str) -> None:
     await asyncio.Event().wait()
 
 
-@warehouse.function
+@task(worker="warehouse")
 async def extract(table: str, day: str) -> dict[str, Any]:
     _log("INFO", f"Connecting to \x1b[1mshop-replica\x1b[0m to read {table} for {day}")
     rows = (await _work(0.08, (table, day))).randrange(20_000, 90_000)
@@ -47,7 +42,7 @@ def _convert_to_euros(order: dict[str, Any], rates: dict[str, float]) -> float:
     return float(order["amount"] / rates[order["currency"]])
 
 
-@warehouse.function
+@task(worker="warehouse")
 async def transform(day: str, currency: str) -> dict[str, Any]:
     _log("INFO", f"Joining orders, customers and refunds for {day}")
     rng = await _work(0.1, day)
@@ -57,7 +52,7 @@ async def transform(day: str, currency: str) -> dict[str, Any]:
     return {"rows": rng.randrange(40_000, 60_000), "revenue_eur": round(revenue, 2)}
 
 
-@warehouse.function
+@task(worker="warehouse")
 async def load(table: str, rows: int) -> dict[str, Any]:
     _log("INFO", f"Writing {rows:,} rows to {table}")
     if rows > 1_000_000:
@@ -66,27 +61,27 @@ async def load(table: str, rows: int) -> dict[str, Any]:
     return {"table": table, "rows": rows}
 
 
-@warehouse.function
+@task(worker="warehouse")
 async def render(report: str, day: str) -> dict[str, Any]:
     _log("INFO", f"Rendering {report} for {day}")
     await _work(0.05, (report, day))
     return {"url": f"https://reports.example.org/{report}/{day}"}
 
 
-@warehouse.function
+@task(worker="warehouse")
 async def send(recipient: str) -> None:
     _log("ERROR", f"{recipient} did not accept the connection")
     raise ConnectionRefusedError(f"cannot connect to {recipient}:22")
 
 
-@imagery.function
+@task(worker="imagery")
 async def process(step: str, tile: str) -> dict[str, Any]:
     _log("INFO", f"{step} {tile}: 13 bands of 10980 x 10980 pixels")
     rng = await _work(0.06, (step, tile))
     return {"tile": tile, "cloud_cover": round(rng.random() * 0.6, 2)}
 
 
-@training.function
+@task(worker="training")
 async def train(rate: float, layers: int, epochs: int) -> dict[str, Any]:
     rng = await _work(0.04 * layers**0.5, (rate, layers))
     loss = 2.3
@@ -100,13 +95,13 @@ async def train(rate: float, layers: int, epochs: int) -> dict[str, Any]:
     return {"rate": rate, "layers": layers, "accuracy": round(0.97 - loss / 8, 4)}
 
 
-@training.function
+@task(worker="training")
 async def choose(results: list[dict[str, Any] | None]) -> dict[str, Any]:
     await _work(0.03, "choose")
     return max(filter(None, results), key=lambda result: result["accuracy"])
 
 
-@hostile.function
+@task(worker="hostile")
 async def echo(text: Any, *, fail: bool = False, block: bool = False) -> Any:
     sys.stdout.write(f"{text}\n")
     sys.stderr.write(f"{text}\n")

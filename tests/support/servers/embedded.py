@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from warrener import Worker
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
 from warrener.config.settings import Settings
 from warrener.messages.signing import create_keys
+from warrener.worker.functions.worker import Worker
 from warrener_services.data_staging.__main__ import run as data_staging
 from warrener_services.env_setup.__main__ import run as env_setup
 from warrener_services.job_submission.__main__ import run as job_submission

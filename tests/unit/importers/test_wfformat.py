@@ -78,7 +78,7 @@ def test_replay_task_waits_in_worker_for_scaled_run_time() -> None:
         "expected_duration": 0.25, "call": {"function": "replay.wait", "args": {"seconds": 0.25}}, "needs": ["a"],
     }  # fmt: skip
     assert definition.definition["tasks"]["c"]["expected_duration"] == 0
-    assert "replay.wait" in app.worker.functions
+    assert f"{app.wait.settings['worker']}.{app.wait.__name__}" == "replay.wait"
 
 
 def test_real_replay_runs_sleep_processes() -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
+from warrener import task
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.functions import event_loops
@@ -25,7 +26,7 @@ async def test_retry_waits_for_thread_of_previous_attempt(
     tmp_path: Path, stopped_by: str, is_coroutine: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.05)
-    worker, gate, started = Worker("app"), threading.Event(), []
+    gate, started = threading.Event(), []
 
     def blocks() -> int:
         started.append(threading.get_ident())
@@ -35,7 +36,8 @@ async def test_retry_waits_for_thread_of_previous_attempt(
     async def blocks_its_loop() -> int:
         return blocks()
 
-    worker.function(name="blocks")(blocks_its_loop if is_coroutine else blocks)
+    blocks_its_loop.__name__ = "blocks"
+    worker = Worker("app", [task(blocks_its_loop if is_coroutine else blocks, worker="app")])
 
     owner = FakeScheduler()
     await owner.listen()

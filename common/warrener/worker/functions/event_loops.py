@@ -1,11 +1,10 @@
-"""Runs users' coroutine functions on event loops in separate threads, so that they cannot block the worker's loop.
+"""Runs users' coroutine functions on an event loop in a separate thread, so that they cannot block the worker's loop.
 
-Normally all calls share one loop, and can therefore share loop-bound objects such as a client session. One asyncio task
+All calls share that loop, and can therefore share loop-bound objects such as a client session. One asyncio task
 runs the calls in sequence, and as soon as a call waits, another task continues with the rest. Each call gets its own
 context, so its ContextVars do not leak into the other calls of the same task.
 
-If a function blocks the loop, the calls that have not started move to another loop. The calls that have already started
-are given up after 30 seconds.
+A function that blocks the loop delays all other calls, so it gets a warning.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from typing import Any, TypeVar
 
 import structlog
 
-from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.scheduling.dispatch_credit import MAX_BATCH_SIZE
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.log_capture import current_assignment, flush_captured_output
@@ -72,7 +70,7 @@ def run_in_own_context(
 
 
 PROBE_INTERVAL_S = 1.0
-"""How often each loop is probed to see whether it is responsive."""
+"""How often the loop is probed to see whether it is responsive."""
 
 BLOCKED_AFTER_PROBES = 3
 """A loop counts as blocked after this many unanswered probes.
@@ -81,10 +79,7 @@ Probes are counted instead of seconds, so that a function is not blamed when the
 """
 
 ABANDON_AFTER_PROBES = 30
-"""After this many unanswered probes, the calls on a blocked loop fail as lost.
-
-A stopped call that is still running after the same number of probes is abandoned.
-"""
+"""A stopped call that is still running after this many probes is abandoned."""
 
 _MAX_RESULTS_PER_ITERATION = MAX_BATCH_SIZE
 """The maximum number of results that the worker processes in one iteration of its loop.
@@ -102,25 +97,108 @@ CompletionCallback = Callable[[Any, BaseException | None], None]
 """Receives the output of a call, or its exception."""
 
 
-class EventLoopPool:
-    """Runs coroutine functions on background loops, and delivers their results on the caller's loop.
+class CoroutineCall:
+    """One call of a coroutine function on the background loop.
 
-    `on_blocked` is called for each attempt that blocks its loop.
+    If `cancel` cannot stop the call, the assignment's `lingering_thread` future completes when the call finally ends.
     """
 
-    def __init__(self, on_blocked: Callable[[AssignedAttempt], None]) -> None:
-        self._on_blocked = on_blocked
-        self._loops: list[_EventLoopThread] = []
-        self._probe_scheduled = False
+    __slots__ = (
+        "_on_complete",
+        "assignment",
+        "error",
+        "is_stopped",
+        "loop",
+        "output",
+        "probes_since_stop",
+        "start",
+        "task",
+    )
+
+    def __init__(
+        self,
+        loop: FunctionEventLoop,
+        assignment: AssignedAttempt,
+        start: CoroutineFactory,
+        on_complete: CompletionCallback,
+    ) -> None:
+        self.assignment = assignment
+        self.start = start
+        self.loop = loop
+        self.task: asyncio.Task[None] | None = None
+        """The asyncio task that runs the call, once it has started."""
+        self.is_stopped = False
+        self.probes_since_stop = 0
+        """The number of probes since the call was cancelled."""
+        self.output: Any = None
+        self.error: BaseException | None = None
+        self._on_complete: CompletionCallback | None = on_complete
+
+    def cancel(self) -> None:
+        self.is_stopped = True  # The call may not have started yet.
+        self.loop.interrupt(self)
+
+    def complete(self) -> None:
+        """Deliver the call's result, unless the worker has already given up on it."""
+        lingering = self.assignment.lingering_thread
+        if self._on_complete is not None:
+            self._notify_complete(self.output, self.error)
+        elif lingering is not None and not lingering.done():
+            lingering.set_result(None)
+
+    def abandon(self) -> None:
+        """Report the call as cancelled although it is still running, because it blocks or ignores cancellation."""
+        if self._on_complete is not None:
+            self.assignment.lingering_thread = Future()
+            self._notify_complete(None, asyncio.CancelledError())
+
+    def _notify_complete(self, output: Any, error: BaseException | None) -> None:
+        on_complete, self._on_complete = self._on_complete, None
+        self.output = self.error = None
+        if on_complete is not None:
+            on_complete(output, error)
+
+
+class FunctionEventLoop:
+    """Runs coroutine functions on a loop in its own thread, and delivers their results on the worker's loop.
+
+    The methods above the separator run on the worker's loop, and those below it run in the thread.
+    """
+
+    _worker_loop: asyncio.AbstractEventLoop
+    _loop: asyncio.AbstractEventLoop
+
+    def __init__(self) -> None:
+        self._calls: set[CoroutineCall] = set()
+        """The calls that have been submitted and have not completed."""
+        self._step_tracker = RunningCoroutineTracker()
+        self._has_answered, self._is_probing = True, False
+        self._probe_count = 0
+        """Probe intervals since the last ping. The thread never writes this, because it could answer in mid-probe."""
+        self._pending: deque[CoroutineCall] = deque()
+        self._completed: deque[CoroutineCall] = deque()
+        self._is_woken = self._is_delivering = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._closing = asyncio.Event()
+        self._thread: threading.Thread | None = None
 
     def submit(
         self, assignment: AssignedAttempt, start: CoroutineFactory, on_complete: CompletionCallback
     ) -> CoroutineCall:
         """Start the coroutine that `start` creates. `on_complete` is called exactly once."""
-        call = CoroutineCall(assignment, start, on_complete)
-        self._get_responsive_loop().submit(call)
-        if not self._probe_scheduled:
-            self._schedule_probe()
+        if self._thread is None:
+            self._worker_loop = asyncio.get_running_loop()
+            self._loop = type(self._worker_loop)()
+            (thread := threading.Thread(target=self._serve, name="warrener-coroutines", daemon=True)).start()
+            self._thread = thread
+        self._calls.add(call := CoroutineCall(self, assignment, start, on_complete))
+        self._pending.append(call)
+        if not self._is_woken:
+            self._is_woken = True
+            self._loop.call_soon_threadsafe(self._start_runner_task)
+        if not self._is_probing:
+            self._is_probing = True
+            self._worker_loop.call_later(PROBE_INTERVAL_S, self._probe)
         return call
 
     async def run(self, assignment: AssignedAttempt, start: CoroutineFactory) -> Any:
@@ -143,192 +221,43 @@ class EventLoopPool:
             raise error
         return output
 
-    def close(self) -> None:
-        """Close the loops, and cancel any tasks that functions have left on them."""
-        for loop in self._loops:
-            loop.close()
-        self._loops.clear()
-
-    def _get_responsive_loop(self) -> _EventLoopThread:
-        for loop in self._loops:
-            if not loop.is_blocked:
-                return loop
-        loop = _EventLoopThread()
-        self._loops.append(loop)
-        return loop
-
-    def _schedule_probe(self) -> None:
-        self._probe_scheduled = True
-        asyncio.get_running_loop().call_later(PROBE_INTERVAL_S, self._probe_loops)
-
-    def _probe_loops(self) -> None:
-        self._probe_scheduled = False
-        for loop in list(self._loops):
-            loop.probe()
-            if loop.is_blocked:
-                self._handle_blocked_loop(loop)
-            for call in [candidate for candidate in loop.calls if candidate.is_stopped]:
-                call.probes_since_stop += 1
-                if call.probes_since_stop >= ABANDON_AFTER_PROBES:
-                    call.abandon()
-        if any(loop.calls for loop in self._loops):
-            self._schedule_probe()
-
-    def _handle_blocked_loop(self, loop: _EventLoopThread) -> None:
-        """Rescue the function calls on an event loop that has stopped responding.
-
-        Calls that have not started move to another loop, and cancelled calls are reported without waiting for them. If
-        the loop stays blocked, the other calls fail as lost, except for the one that blocks it.
-        """
-        blocker = loop.step_tracker.current
-        if blocker is not None and loop.missed_probes == BLOCKED_AFTER_PROBES:
-            self._on_blocked(blocker)
-        if loop.missed_probes == ABANDON_AFTER_PROBES:
-            log.warning("event loop is still blocked, abandoning its calls", calls=len(loop.calls))
-        for call in loop.take_unstarted():
-            self._get_responsive_loop().submit(call)
-        for call in list(loop.calls):
-            if call.is_stopped:
-                call.abandon()
-            elif loop.missed_probes >= ABANDON_AFTER_PROBES and call.assignment is not blocker:
-                call.fail_as_lost(blocker)
-
-
-class CoroutineCall:
-    """One call of a coroutine function on a background loop.
-
-    If `cancel` cannot stop the call, the assignment's `lingering_thread` future completes when the call finally ends.
-    """
-
-    __slots__ = (
-        "_on_complete",
-        "assignment",
-        "error",
-        "is_stopped",
-        "loop",
-        "output",
-        "probes_since_stop",
-        "start",
-        "task",
-    )
-
-    def __init__(self, assignment: AssignedAttempt, start: CoroutineFactory, on_complete: CompletionCallback) -> None:
-        self.assignment = assignment
-        self.start = start
-        self.loop: _EventLoopThread | None = None
-        self.task: asyncio.Task[None] | None = None
-        """The asyncio task that runs the call, once it has started."""
-        self.is_stopped = False
-        self.probes_since_stop = 0
-        """The number of probes since the call was cancelled."""
-        self.output: Any = None
-        self.error: BaseException | None = None
-        self._on_complete: CompletionCallback | None = on_complete
-
-    def cancel(self) -> None:
-        # The flag is needed because the call may not have started yet, and may move to another loop.
-        self.is_stopped = True
-        if self.loop is not None:
-            self.loop.interrupt(self)
-
-    def complete(self) -> None:
-        """Deliver the call's result, unless the worker has already given up on it."""
-        lingering = self.assignment.lingering_thread
-        if self._on_complete is not None:
-            self._notify_complete(self.output, self.error)
-        elif lingering is not None and not lingering.done():
-            lingering.set_result(None)
-
-    def abandon(self) -> None:
-        """Report the call as cancelled although it is still running, because it blocks or ignores cancellation."""
-        if self._on_complete is not None:
-            self.assignment.lingering_thread = Future()
-            self._notify_complete(None, asyncio.CancelledError())
-
-    def fail_as_lost(self, blocker: AssignedAttempt | None) -> None:
-        """Fail the call as lost, so that it is requeued. It is cancelled if its loop ever becomes responsive again."""
-        if self._on_complete is not None:
-            self.cancel()
-            blocker_name = blocker.dispatch.body["function"] if blocker else "a background task that a function started"
-            reason = f"the call's event loop is blocked by {blocker_name}"
-            self._notify_complete(None, TaskFailedError(FailureCause.LOST, reason))
-
-    def _notify_complete(self, output: Any, error: BaseException | None) -> None:
-        on_complete, self._on_complete = self._on_complete, None
-        self.output = self.error = None
-        if on_complete is not None:
-            on_complete(output, error)
-
-
-class _EventLoopThread:
-    """An event loop in its own thread.
-
-    The methods above the separator run on the worker's loop, and those below it run in the thread.
-    """
-
-    def __init__(self) -> None:
-        self._worker_loop = asyncio.get_running_loop()
-        self.calls: set[CoroutineCall] = set()
-        """The calls that have been submitted to this loop and have not completed."""
-        self.step_tracker = RunningCoroutineTracker()
-        self._has_answered = True
-        self._probe_count = 0
-        """Probe intervals since the last ping. The thread never writes this, because it could answer in mid-probe."""
-        self._pending: deque[CoroutineCall] = deque()
-        self._completed: deque[CoroutineCall] = deque()
-        self._is_woken = self._is_delivering = False
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._closing = asyncio.Event()
-        self._loop = type(self._worker_loop)()
-        self._thread = threading.Thread(target=self._serve, name="warrener-coroutines", daemon=True)
-        self._thread.start()
-
-    @property
-    def missed_probes(self) -> int:
-        return 0 if self._has_answered else self._probe_count
-
-    @property
-    def is_blocked(self) -> bool:
-        return self.missed_probes >= BLOCKED_AFTER_PROBES
-
-    def submit(self, call: CoroutineCall) -> None:
-        call.loop = self
-        self.calls.add(call)
-        self._pending.append(call)
-        if not self._is_woken:
-            self._is_woken = True
-            self._loop.call_soon_threadsafe(self._start_runner_task)
-
-    def take_unstarted(self) -> list[CoroutineCall]:
-        """Remove and return the calls that have not started."""
-        found: list[CoroutineCall] = []
-        with suppress(IndexError):
-            while True:
-                found.append(self._pending.popleft())
-        self.calls.difference_update(found)
-        return found
-
     def interrupt(self, call: CoroutineCall) -> None:
         self._loop.call_soon_threadsafe(self._interrupt, call)
 
-    def probe(self) -> None:
-        """Check that the event loop responds: ping it unless a ping is outstanding, and count unanswered checks."""
+    def close(self) -> None:
+        """Close the loop, and cancel any tasks that functions have left on it."""
+        if self._thread is not None and self._thread.is_alive():
+            self._loop.call_soon_threadsafe(self._closing.set)
+            self._thread.join(_CLOSE_TIMEOUT_S)
+
+    def _probe(self) -> None:
+        """Warn of a function that blocks the loop, and give up on the cancelled calls that do not end."""
+        if self._loop.is_closed():
+            return
         if self._has_answered:
             self._has_answered, self._probe_count = False, 0
             self._loop.call_soon_threadsafe(self._acknowledge_probe)
         self._probe_count += 1
-
-    def close(self) -> None:
-        self._loop.call_soon_threadsafe(self._closing.set)
-        if not self.is_blocked:
-            self._thread.join(_CLOSE_TIMEOUT_S)
+        if self._probe_count == BLOCKED_AFTER_PROBES and (blocker := self._step_tracker.current) is not None:
+            blocker.warning = blocker.failure_note = (
+                f"{blocker.dispatch.body['function']} blocks the event loop of all async functions of its worker; "
+                "await its slow operations, make it a plain `def`, or set isolate=True"
+            )
+            log.warning("function blocks the event loop; set isolate=True", function=blocker.dispatch.body["function"])
+        for call in [call for call in self._calls if call.is_stopped]:
+            call.probes_since_stop += 1
+            if self._probe_count >= BLOCKED_AFTER_PROBES or call.probes_since_stop >= ABANDON_AFTER_PROBES:
+                call.abandon()
+        self._is_probing = bool(self._calls)
+        if self._is_probing:
+            self._worker_loop.call_later(PROBE_INTERVAL_S, self._probe)
 
     def _deliver_results(self) -> None:
         number = min(len(self._completed), _MAX_RESULTS_PER_ITERATION)
         flush_captured_output()
         for _ in range(number):
             call = self._completed.popleft()
-            self.calls.discard(call)
+            self._calls.discard(call)
             call.complete()
         self._is_delivering = False
         if self._completed:
@@ -360,10 +289,7 @@ class _EventLoopThread:
         task = asyncio.current_task()
         assert task is not None
         while self._pending and not task.cancelling():
-            try:
-                call = self._pending.popleft()
-            except IndexError:  # The worker has just moved the remaining calls to another loop.
-                return
+            call = self._pending.popleft()
             if not self._is_woken:
                 self._is_woken = True
                 self._loop.call_soon(self._start_runner_task)
@@ -375,7 +301,7 @@ class _EventLoopThread:
             if call.is_stopped:
                 raise asyncio.CancelledError  # noqa: TRY301 - handled like a cancellation after the start
             call.task = task
-            call.output = await run_in_own_context(call.start(), call.assignment, self.step_tracker)
+            call.output = await run_in_own_context(call.start(), call.assignment, self._step_tracker)
         except BaseException as error:  # noqa: BLE001 - any exception is the call's result
             call.error = error
         call.assignment.duration_s = perf_counter() - started_s

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -64,18 +64,18 @@ class FunctionLoadError(TaskFailedError):
 class FunctionProcessPool:
     """The subprocesses of one worker. There is at most one busy process per call."""
 
-    def __init__(self, app: str, modules: Callable[[], Sequence[str]]) -> None:
-        """Create the pool. `modules` returns the names of the modules that define the app's functions."""
-        self._app, self._modules = app, modules
+    def __init__(self, app: str, modules: Sequence[str]) -> None:
+        """Create the pool. `modules` are the names of the modules that have the app's functions."""
+        self._imports = {"app": app, "argv": sys.argv, "modules": modules}
         self._idle: list[_FunctionSubprocess] = []
         self._liveness_pipe: tuple[int, int] | None = None
 
-    async def call(self, assignment: AssignedAttempt, function: str, args: Json) -> Json:
+    async def call(self, assignment: AssignedAttempt) -> Json:
         """Call a function in a subprocess. Raises `TaskFailedError` if the function fails or the process dies."""
         process = self._take_idle() or self._spawn()
         reusable = False
         try:
-            request = {"function": function, "args": args, "progress": assignment.dispatch.progress}
+            request = assignment.dispatch.model_dump(include={"body", "pickle_key", "progress"})
             reply = await process.call(assignment, request)
             reusable = not reply["needs_restart"]
         finally:
@@ -86,12 +86,14 @@ class FunctionProcessPool:
         if reply["outcome"] == "succeeded":
             output: Json = reply["output"]
             return output
-        raise TaskFailedError(
+        error = TaskFailedError(
             FailureCause(reply["cause"]),
             reply["message"],
             exit_code=reply["exit_code"],
             blames_host=reply["blames_host"],
         )
+        error.exception = reply["output"]
+        raise error
 
     def close(self) -> None:
         """Kill all processes."""
@@ -115,7 +117,7 @@ class FunctionProcessPool:
     def _spawn(self) -> _FunctionSubprocess:
         if self._liveness_pipe is None:
             self._liveness_pipe = os.pipe()
-        return _FunctionSubprocess(_build_import_spec(self._app, self._modules()), self._liveness_pipe[0])
+        return _FunctionSubprocess(self._imports, self._liveness_pipe[0])
 
     def _return_to_pool(self, process: _FunctionSubprocess) -> None:
         self._idle.append(process)
@@ -253,17 +255,3 @@ def _describe_exit(code: int | None) -> str:
     if -code == signal.SIGKILL:
         return "the function's process was killed (SIGKILL), possibly because the host ran out of memory"
     return f"the function's process crashed ({signal.Signals(-code).name})"
-
-
-def _build_import_spec(app: str, modules: Sequence[str]) -> dict[str, Any]:
-    """Return the data that a subprocess needs in order to import these modules."""
-    is_main = "__main__" in modules
-    main = sys.modules["__main__"]
-    spec = getattr(main, "__spec__", None) if is_main else None
-    return {
-        "app": app,
-        "argv": sys.argv,
-        "modules": [name for name in modules if name and name != "__main__"],
-        "main_module": spec.name if spec is not None else None,
-        "main_path": getattr(main, "__file__", None) if is_main and spec is None else None,
-    }

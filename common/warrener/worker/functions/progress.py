@@ -30,7 +30,7 @@ def get_previous_call_progress() -> str | None:
     """Return the last progress line of the previous attempt, or `None` outside a `call` task."""
     if (assignment := _get_current_assignment()) is not None:
         return assignment.dispatch.progress
-    return process_globals.previous_progress_line if process_globals.is_subprocess else None
+    return process_globals.previous_progress_line if process_globals.progress_callback else None
 
 
 def _get_current_assignment() -> AssignedAttempt | None:

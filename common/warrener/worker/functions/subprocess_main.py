@@ -16,7 +16,6 @@ import io
 import json
 import logging
 import os
-import runpy
 import select
 import signal
 import socket
@@ -24,14 +23,13 @@ import struct
 import sys
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
-from importlib import import_module
 from typing import IO, Any
 
 from warrener.core import system
-from warrener.worker.functions import process_globals
+from warrener.worker import results
+from warrener.worker.functions import process_globals, progress  # noqa: F401 - `warrener.progress` looks it up
+from warrener.worker.functions.log_capture import LOG_FORMAT
+from warrener.worker.functions.registry import RegisteredFunction, list_worker_tasks, register_functions
 
 FRAME_LENGTH = struct.Struct("!I")
 
@@ -42,7 +40,6 @@ PROGRESS_INTERVAL_S = 1.0
 """The minimum interval between progress messages."""
 
 _WATCHDOG_POLL_S = 0.25
-_MAIN = "__warrener_main__"
 
 
 def main(channel: int, alive: int) -> None:
@@ -82,36 +79,31 @@ class _FunctionCallServer:
         for stream in (sys.stdout, sys.stderr):  # These are pipes to the worker, which writes them to the task's log.
             assert isinstance(stream, io.TextIOWrapper)
             stream.reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)
-        from warrener.worker.functions.log_capture import LOG_FORMAT
-
         try:
-            worker = _load_worker(self._read())
+            imports = self._read()
+            sys.argv = imports["argv"]
+            if not (functions := register_functions(imports["app"], list_worker_tasks(imports["modules"]))):
+                raise LookupError("it is not at the top level of a module")  # noqa: TRY301 - reported like the others
             # This has no effect if the user's module has already configured logging.
             logging.basicConfig(format=LOG_FORMAT, level=logging.INFO)
         except BaseException as error:  # noqa: BLE001 - importing user code can raise anything
-            from warrener.worker.results import format_exception
-
-            self.send({"load_error": format_exception(error)})
+            self.send({"load_error": results.format_exception(error)})
             return
         self.send({"ready": True})
         process_globals.progress_callback = self._send_progress
         first_bytes = system.read_resident_bytes(os.getpid())
         while (request := self._read()) is not None:
-            reply = self._execute(worker, request)
+            reply = self._execute(functions, request)
             needs_restart = (
                 not _reset_process_state()
                 or system.read_resident_bytes(os.getpid()) - first_bytes > MAX_MEMORY_GROWTH_BYTES
             )
             self.send(reply | {"needs_restart": needs_restart})
 
-    def _execute(self, worker: Any, request: dict[str, Any]) -> dict[str, Any]:
-        from warrener.worker import results
-
+    def _execute(self, functions: dict[str, RegisteredFunction], request: dict[str, Any]) -> dict[str, Any]:
         process_globals.previous_progress_line, process_globals.current_progress = request["progress"], None
         try:
-            function = worker.functions[request["function"]]
-            args, kwargs = function.bind(request["args"])
-            output = function.call(*args, **kwargs)
+            output = functions[request["body"]["function"]].prepare(request["body"], request["pickle_key"])()
             if inspect.isawaitable(output):
                 output = self._runner.run(_await_value(output))
             result = results.build_success(output, 0.0)
@@ -163,26 +155,3 @@ def _reset_process_state() -> bool:
     except (OSError, ValueError):  # The function has closed stdout or stderr.
         return False
     return True
-
-
-def _load_worker(import_spec: dict[str, Any]) -> Any:
-    """Import the user's modules, and return the `Worker` that they define."""
-    process_globals.is_subprocess = True
-    sys.argv = import_spec["argv"]
-    if import_spec["main_module"]:
-        _run_ignoring_exit(partial(runpy.run_module, import_spec["main_module"], run_name=_MAIN, alter_sys=True))
-    elif import_spec["main_path"]:
-        _run_ignoring_exit(partial(runpy.run_path, import_spec["main_path"], run_name=_MAIN))
-    for name in import_spec["modules"]:
-        _run_ignoring_exit(partial(import_module, name))
-    worker = process_globals.workers.get(import_spec["app"])
-    if worker is None:
-        raise LookupError(
-            f"Worker({import_spec['app']!r}) is not created at the top level of {' or '.join(import_spec['modules'])}"
-        )
-    return worker
-
-
-def _run_ignoring_exit(load: Callable[[], object]) -> None:
-    with suppress(SystemExit):  # The module may end with `worker.run()`, which exits immediately in a subprocess.
-        load()

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
 from typing import Any, ParamSpec, TypeVar
@@ -109,29 +109,3 @@ async def run_in_thread(executor: Executor, fn: Callable[[], T], on_lingering: C
             on_lingering(future)
         raise
     return future.result()
-
-
-class DedicatedLoopCall:
-    """A callable that runs one call of a coroutine function on a new event loop in the calling thread."""
-
-    def __init__(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> None:
-        self._call = call
-        self._task: asyncio.Task[Any] | None = None
-        self._cancelled = False
-
-    def __call__(self) -> Any:
-        with asyncio.Runner() as runner:
-            return runner.run(self._run())
-
-    async def _run(self) -> Any:
-        self._task = asyncio.current_task()
-        if self._cancelled:
-            raise asyncio.CancelledError
-        return await self._call()
-
-    def cancel(self) -> None:
-        """Cancel the call from another thread. This takes effect only when the call awaits something."""
-        self._cancelled = True
-        if self._task is not None:
-            with suppress(RuntimeError):  # The loop is closed, so the call has already finished.
-                self._task.get_loop().call_soon_threadsafe(self._task.cancel)

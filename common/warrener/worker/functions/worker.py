@@ -1,32 +1,18 @@
-"""`Worker`, which lets workflows call Python functions by name.
-
-    worker = Worker("images")
-
-    @worker.function
-    def thumbnail(path: str, size: int = 128) -> dict: ...
-
-    worker.run()
-
-A workflow then calls `images.thumbnail` with keyword arguments. Only registered functions can be called, and a message
-never causes code to be imported or evaluated.
-"""
+"""`Worker`, the long-running process for the tasks that have the option `worker`."""
 
 from __future__ import annotations
 
-import asyncio
 import difflib
 import inspect
-import re
 import sys
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any
 
 import structlog
 
@@ -35,23 +21,20 @@ from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import NAME_RULE, is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import REGISTRATION_ATTRIBUTE, TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.worker.executor import AssignedAttempt, Cancellable
-from warrener.worker.functions import process_globals, progress  # noqa: F401 - `warrener.progress` looks it up
-from warrener.worker.functions.event_loops import CompletionCallback, EventLoopPool
+from warrener.worker.functions import progress  # noqa: F401 - `warrener.progress` looks it up
+from warrener.worker.functions.event_loops import CompletionCallback, FunctionEventLoop
 from warrener.worker.functions.log_capture import capture_output, current_assignment
 from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool, ProcessDiedError
-from warrener.worker.functions.thread_pool import DedicatedLoopCall, FunctionThreadPool, run_in_thread
+from warrener.worker.functions.registry import WorkerTask, register_functions
+from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
 from warrener.worker.results import format_exception
 
 if TYPE_CHECKING:
     from warrener.worker.startup import SlotSharingWorkerGroup
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 log = structlog.get_logger("warrener.worker")
-
-_BLOCKING_ADVICE = "await its slow operations, or make it a plain `def`"
 
 _FORCED_ISOLATION_NOTE = (
     "workers stopped responding during earlier attempts, "
@@ -60,149 +43,23 @@ _FORCED_ISOLATION_NOTE = (
 
 _SOURCE_CHECK_INTERVAL_S = 1.0
 
-_FUNCTION_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){0,7}")
-
-
-@dataclass(frozen=True, slots=True)
-class RegisteredFunction:
-    """A function registered on a `Worker`. Coroutine functions run on an event loop, and all others in a thread."""
-
-    name: str
-    call: Callable[..., Any]
-    signature: inspect.Signature
-    is_async: bool
-    keyword_parameters: frozenset[str]
-    """The parameters that can be passed by keyword."""
-    required: frozenset[str]
-    """The parameters that have no default."""
-    isolate: bool = False
-    """Whether the function runs in a subprocess."""
-
-    def bind(self, args: Json) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Check a task's arguments against the signature, and return them as positional and keyword arguments.
-
-        Only the names or the number of the arguments are checked. As usual in Python, type annotations are not
-        enforced, and values are passed exactly as the workflow gives them.
-
-        Raises:
-            TaskFailedError: If the arguments do not match. The cause is `REJECTED`, and the message names the mismatch.
-        """
-        if isinstance(args, dict) and self.required <= args.keys() <= self.keyword_parameters:
-            return (), args
-        try:
-            if isinstance(args, Mapping):
-                self.signature.bind(**args)
-                return (), dict(args)
-            if isinstance(args, Sequence) and not isinstance(args, str):
-                self.signature.bind(*args)
-                return tuple(args), {}
-        except TypeError as error:
-            raise TaskFailedError(FailureCause.REJECTED, self._format_binding_error(args, error)) from error
-        raise TaskFailedError(
-            FailureCause.REJECTED,
-            f"{self.name}: args must be an object of keyword arguments or a list, not {args!r:.80}",
-        )
-
-    def _format_binding_error(self, args: Json, error: TypeError) -> str:
-        known = self.signature.parameters
-        given = set(args) if isinstance(args, Mapping) else set()
-        unknown = sorted(given - set(known))
-        missing = [name for name in known if isinstance(args, Mapping) and name in self.required - given]
-        faults = [f"unknown argument {name!r}" for name in unknown] + [f"{name!r} is missing" for name in missing]
-        return f"{self.name}{self.signature} cannot be called with these arguments: {', '.join(faults) or error}"
-
 
 class Worker:
-    """A worker that runs Python functions for `call` tasks.
-
-    Register functions with the `function` decorator, and then call `run`.
+    """Runs the `call` tasks of one app.
 
     Args:
-        app: The name by which workflows refer to this worker. It may contain a-z, 0-9, `_` and `-`.
-        isolate: Whether functions run in subprocesses by default. An isolated function can be killed, and if it
-            crashes, only its own process is affected.
+        app: The name by which tasks refer to this worker. It may contain a-z, 0-9, `_` and `-`.
+        tasks: Its functions. Those of other apps are ignored.
+        modules: The modules in which a subprocess finds the same tasks.
 
     Raises:
-        InvalidSettingsError: If the app name is invalid.
+        InvalidSettingsError: If the name is invalid, or if two functions have the same name.
     """
 
-    def __init__(self, app: str, *, isolate: bool = False) -> None:
+    def __init__(self, app: str, tasks: Iterable[WorkerTask], modules: Sequence[str] = ()) -> None:
         if not is_valid_name(app):
-            raise InvalidSettingsError(f"the app name {app!r} is not valid: {NAME_RULE}")
-        self.app = app
-        self.isolate = isolate
-        frame = inspect.currentframe()
-        self.module: str = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
-        """The module that created this worker. A subprocess imports it to find the functions."""
-        process_globals.workers[app] = self
-        self.functions: dict[str, RegisteredFunction] = {}
-        """The registered functions, by their full name `app.function`."""
-
-    def list_modules(self) -> list[str]:
-        """Return the modules that a subprocess must import to register the same functions."""
-        return list(dict.fromkeys([self.module, *(function.call.__module__ for function in self.functions.values())]))
-
-    @overload
-    def function(self, call: F) -> F: ...
-    @overload
-    def function(self, *, name: str | None = None, isolate: bool | None = None) -> Callable[[F], F]: ...
-    def function(
-        self, call: F | None = None, *, name: str | None = None, isolate: bool | None = None
-    ) -> F | Callable[[F], F]:
-        """Register a function. Use this as a decorator, with or without arguments.
-
-        Args:
-            call: The function, which may be a coroutine function. It is returned without being wrapped.
-            name: The name to register. The default is the function's own name.
-            isolate: Whether the function runs in a subprocess. The default is the worker's setting.
-
-        Raises:
-            InvalidSettingsError: If the name is invalid or already registered, or if the function is a generator.
-        """
-        if call is None:
-            return partial(self._register, name=name, isolate=isolate)
-        return self._register(call)
-
-    # always passed by keyword
-    def _register(self, call: F, name: str | None = None, isolate: bool | None = None) -> F:  # noqa: FBT001
-        short_name = name or str(getattr(call, "__name__", ""))
-        if not _FUNCTION_NAME.fullmatch(short_name):
-            raise InvalidSettingsError(
-                f"{short_name!r} is not a valid name for a function of {self.app}; "
-                "set one with @worker.function(name=...)"
-            )
-        full_name = f"{self.app}.{short_name}"
-        if full_name in self.functions:
-            raise InvalidSettingsError(f"{full_name} is registered twice; give one of them another name")
-        if inspect.isasyncgenfunction(call) or inspect.isgeneratorfunction(call):
-            raise InvalidSettingsError(
-                f"{full_name} is a generator; a worker function must return its output instead of yielding it"
-            )
-        # detects objects with `async def __call__`
-        is_async = inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(getattr(call, "__call__", None))  # noqa: B004
-        isolated = self.isolate if isolate is None else isolate
-        self.functions[full_name] = _build_registered_function(full_name, call, is_async=is_async, isolate=isolated)
-        with suppress(AttributeError, TypeError):  # Functions implemented in C do not accept attributes.
-            setattr(call, REGISTRATION_ATTRIBUTE, (full_name, call))
-        return call
-
-    def run(self) -> None:
-        """Connect to the broker in `WARRENER_BROKER`, serve until SIGTERM or Ctrl-C, and then exit the process."""
-        if process_globals.is_subprocess:
-            sys.exit()
-        from warrener.runtime.service import run_service
-
-        sys.exit(run_service(self.serve, name=f"worker {self.app}", prepare_settings=self._require_external_broker))
-
-    def _require_external_broker(self, settings: Settings) -> Settings:
-        """Reject an in-process broker, because no other service could reach the worker through it."""
-        if settings.has_memory_broker and not settings.join:
-            module = Path(sys.argv[0]).stem if self.module == "__main__" else self.module
-            raise InvalidSettingsError(
-                "WARRENER_BROKER is not set, and a standalone worker needs a broker: set it to "
-                f"amqps://user:password@host/vhost; on a single machine, run `warrener up --app {module}` instead"
-            )
-        return settings
+            raise InvalidSettingsError(f"the worker name {app!r} is not valid: {NAME_RULE}")
+        self.app, self.modules, self.functions = app, modules, register_functions(app, tasks)
 
     async def serve(
         self, settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
@@ -226,32 +83,12 @@ class Worker:
             threads.shutdown()
 
 
-def _build_registered_function(
-    name: str, call: Callable[..., Any], *, is_async: bool, isolate: bool
-) -> RegisteredFunction:
-    signature = inspect.signature(call)
-    parameters = signature.parameters.values()
-    keyword_parameters = [
-        parameter.name
-        for parameter in parameters
-        if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY)
-    ]
-    required = [
-        parameter.name
-        for parameter in parameters
-        if parameter.default is parameter.empty
-        and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
-    ]
-    return RegisteredFunction(
-        name, call, signature, is_async, frozenset(keyword_parameters), frozenset(required), isolate
-    )
-
-
 class _SourceWatcher:
     """Notices when one of the modules of a worker is edited. The worker keeps running the code that it loaded."""
 
     def __init__(self, worker: Worker) -> None:
-        files = (getattr(sys.modules.get(name), "__file__", None) for name in worker.list_modules())
+        modules = {*worker.modules, *(function.call.__module__ for function in worker.functions.values())}
+        files = (getattr(sys.modules.get(name), "__file__", None) for name in modules)
         self._versions = {Path(file): _get_file_version(Path(file)) for file in files if file}
         self._next_check_s, self._warning = 0.0, ""
 
@@ -280,10 +117,8 @@ class FunctionCallExecutor:
     def __init__(self, worker: Worker, thread_pool: Executor) -> None:
         self._worker = worker
         self._thread_pool = thread_pool
-        self._blocking: set[str] = set()
-        """The coroutine functions that have blocked the shared loop. Each of their calls now gets its own loop."""
-        self._loops = EventLoopPool(self._on_loop_blocked)
-        self._processes = FunctionProcessPool(worker.app, worker.list_modules)
+        self._loop = FunctionEventLoop()
+        self._processes = FunctionProcessPool(worker.app, worker.modules)
         self._sources = _SourceWatcher(worker)
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
@@ -293,17 +128,17 @@ class FunctionCallExecutor:
             raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(str(body.get("function", ""))))
         if warning := self._sources.get_warning():
             assignment.log("stderr", f"warning: {warning}\n")
+            assignment.is_uncacheable = True  # The cache key may describe the new code.
         assignment.failure_note = warning
-        args, kwargs = function.bind(body.get("args", {}))
+        call = function.prepare(body, assignment.dispatch.pickle_key)
         if function.isolate or assignment.dispatch.isolated:
             assignment.failure_note = warning if function.isolate else _FORCED_ISOLATION_NOTE
             try:
-                return await self._run_isolated(assignment, function.name, body.get("args", {}))
+                return await self._run_isolated(assignment)
             except FunctionLoadError:
                 if function.isolate:
                     raise
                 assignment.failure_note = warning
-        call = partial(function.call, *args, **kwargs)
         try:
             if not function.is_async:
                 result = await self._run_in_thread(assignment, call)
@@ -311,9 +146,7 @@ class FunctionCallExecutor:
                     return result
                 # A coroutine function behind a plain decorator, for example, returns an awaitable.
                 call = partial(_await_value, result)
-            if function.name in self._blocking:
-                return await self._run_on_dedicated_loop(assignment, function.name, call)
-            return await self._loops.run(assignment, call)
+            return await self._loop.run(assignment, call)
         except (SystemExit, KeyboardInterrupt) as error:
             raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
 
@@ -326,13 +159,13 @@ class FunctionCallExecutor:
         function = self._worker.functions.get(body.get("function", ""))
         if function is None or not function.is_async or function.isolate or assignment.dispatch.isolated:
             return None
-        if function.name in self._blocking or self._sources.get_warning():
+        if self._sources.get_warning():
             return None
         try:
-            args, kwargs = function.bind(body.get("args", {}))
+            call = function.prepare(body, assignment.dispatch.pickle_key)
         except TaskFailedError:
             return None
-        return self._loops.submit(assignment, partial(function.call, *args, **kwargs), ended)
+        return self._loop.submit(assignment, call, ended)
 
     async def _run_in_thread(self, assignment: AssignedAttempt, call: Callable[[], Any]) -> Any:
         context = copy_context()
@@ -341,40 +174,23 @@ class FunctionCallExecutor:
             self._thread_pool, partial(context.run, call), partial(setattr, assignment, "lingering_thread")
         )
 
-    async def _run_on_dedicated_loop(self, assignment: AssignedAttempt, name: str, call: Callable[[], Any]) -> Any:
-        assignment.failure_note = (
-            f"{name} has blocked its event loop before, so each call runs on a dedicated loop; {_BLOCKING_ADVICE}"
-        )
-        own_loop = DedicatedLoopCall(call)
-        try:
-            return await self._run_in_thread(assignment, own_loop)
-        except asyncio.CancelledError:
-            own_loop.cancel()
-            raise
-
-    async def _run_isolated(self, assignment: AssignedAttempt, name: str, args: Json) -> Json:
+    async def _run_isolated(self, assignment: AssignedAttempt) -> Json:
         """Call a function in a subprocess, and return its output.
 
         If the scheduler forced the isolation because earlier attempts killed their workers, and the subprocess dies
         too, the task fails with the cause `POISON` and is not retried.
         """
         try:
-            return await self._processes.call(assignment, name, args)
+            return await self._processes.call(assignment)
         except ProcessDiedError as error:
             if assignment.dispatch.isolated:
                 raise TaskFailedError(FailureCause.POISON, str(error), exit_code=error.exit_code) from error
             raise
 
     def close(self) -> None:
-        """Close the event loops of coroutine functions, and kill the processes of isolated functions."""
-        self._loops.close()
+        """Close the event loop of coroutine functions, and kill the processes of isolated functions."""
+        self._loop.close()
         self._processes.close()
-
-    def _on_loop_blocked(self, assignment: AssignedAttempt) -> None:
-        name = str(assignment.dispatch.body["function"])
-        self._blocking.add(name)
-        assignment.failure_note = f"{name} blocks its event loop; {_BLOCKING_ADVICE}"
-        log.warning("function blocks its event loop, future calls will use a dedicated loop", function=name)
 
     def _format_unknown_function(self, name: str) -> str:
         near = difflib.get_close_matches(name, self._worker.functions, n=3)

@@ -795,6 +795,10 @@ class FunctionCallSpec(TaskKindSpec):
 
     A lost attempt is still followed by another attempt, unless `on_lost` says otherwise.
     """
+    is_encoded: SkipJsonSchema[bool] = False
+    """Whether the arguments and the result are Python values in the form of `warrener.sdk.encoding`."""
+    fingerprint: SkipJsonSchema[DigestText | None] = None
+    """See `JobSpec.fingerprint`."""
 
     @property
     def app(self) -> str:

@@ -25,7 +25,7 @@ _UP_EPILOG = """
   warrener up --app images --slots 4     # with the functions in images.py
   warrener up --state /tmp/try-it        # keep all state in this directory
 
-A module for --app defines worker = warrener.Worker("images"), and decorates its functions with @worker.function.
+A module for --app decorates its functions with @task(worker="images").
 """
 _SERVE_EPILOG = """
 [bold]Examples[/bold]
@@ -134,6 +134,25 @@ _add_service("gossip", "Publish cluster membership, and send alerts.")
 _add_service("env_setup", "Run a worker that builds environments.")
 _add_service("data_staging", "Run a worker that transfers files.")
 _add_service("job_submission", "Run a worker that executes jobs.")
+
+
+@serve.command("app")
+def serve_app(
+    module: Annotated[str, typer.Argument(metavar="MODULE[:WORKER]", help="The module that has the functions.")],
+) -> None:
+    """Run a worker for the Python tasks that have the option `worker`.
+
+    Example: warrener serve app images
+    """
+    from warrener_services.cli.launch.app_loader import load_apps
+
+    settings = read_cluster_settings()
+    worker, *others = load_apps([module])
+    if others:
+        raise InvalidSettingsError(
+            f"{module} has the tasks of several workers; choose one, as in {module}:{worker.app}"
+        )
+    run_service_and_exit("app", worker.serve, settings)
 
 
 @serve.command()

@@ -11,6 +11,7 @@ from types import ModuleType
 
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import sanitize_name
+from warrener.worker.functions.registry import list_worker_tasks
 from warrener.worker.functions.worker import Worker
 
 
@@ -18,38 +19,24 @@ def load_apps(references: Sequence[str]) -> list[Worker]:
     """Import the modules, searching the current directory first, and return their workers.
 
     Raises:
-        InvalidSettingsError: If a module cannot be imported or has no worker, or if two workers have the same name.
+        InvalidSettingsError: If a module cannot be imported or has no task with the option `worker`.
     """
     cwd = str(Path.cwd())
     if references and cwd not in sys.path:
         sys.path.insert(0, cwd)
-    workers: list[Worker] = []
+    modules: dict[str, list[str]] = {}
     for text in references:
-        workers += [worker for worker in _find_workers(text) if worker not in workers]
-    apps = [worker.app for worker in workers]
-    duplicate = next((app for app in apps if apps.count(app) > 1), None)
-    if duplicate is not None:
-        raise InvalidSettingsError(f"--app: two workers are named {duplicate!r}; give each Worker(…) a unique name")
-    return workers
-
-
-def _find_workers(text: str) -> list[Worker]:
-    name, colon, attribute = text.partition(":")
-    if not name:
-        raise InvalidSettingsError(f"--app {text!r} names no module; write --app MODULE or --app MODULE:WORKER")
-    module = _import_app_module(name, text)
-    if colon:
-        worker = getattr(module, attribute, None)
-        if not isinstance(worker, Worker):
-            raise InvalidSettingsError(f"--app {text}: {name} has no warrener.Worker named {attribute!r}")
-        return [worker]
-    found = [value for value in vars(module).values() if isinstance(value, Worker)]
-    if not found:
-        raise InvalidSettingsError(
-            f"--app {text}: {name} has no worker; define one at module level: "
-            f'worker = warrener.Worker("{_suggest_app_name(name)}")'
-        )
-    return found
+        name, _, wanted = text.partition(":")
+        if not name:
+            raise InvalidSettingsError(f"--app {text!r} names no module; write --app MODULE or --app MODULE:WORKER")
+        _import_app_module(name, text)
+        apps = dict.fromkeys(str(task.settings["worker"]) for task in list_worker_tasks([name]))
+        if not (selected := [app for app in apps if wanted in ("", app)]):
+            decorator = f'@task(worker="{wanted or _suggest_app_name(name)}")'
+            raise InvalidSettingsError(f"--app {text}: {name} has no top-level function with {decorator}; add one")
+        for app in selected:
+            modules.setdefault(app, []).append(name)
+    return [Worker(app, list_worker_tasks(names), names) for app, names in modules.items()]
 
 
 def _import_app_module(name: str, text: str) -> ModuleType:

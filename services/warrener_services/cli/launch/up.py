@@ -107,6 +107,7 @@ def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
 BROKER = "memory://"
 _SERVICES = ("scheduler", "gossip", "gateway")
 _WORKERS = tuple(SERVICE_BY_KIND.values())
+_EMBEDDED_OPTIONS = {"job_submission": {"on_executor": lambda executor: executor.disable_workers()}}
 _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
 _LINK_TIMEOUT_S = 5.0
@@ -372,7 +373,7 @@ async def _run_services(
         READY_CALLBACK.set(started[name].set)
         if mode == "embedded" and name in _WORKERS:  # Their first reports need the queues that the scheduler declares.
             await started["scheduler"].wait()
-        options: dict[str, object] = {}
+        options: dict[str, object] = {**_EMBEDDED_OPTIONS.get(name, {})} if mode == "embedded" else {}
         if name == "gateway":
             options |= {"examine_jobs": partial(control.examine_jobs, targets), "local_server": control}
         if mode == "up" and name == "gossip":  # The address of an embedded server is gone before an email is read.
@@ -608,5 +609,4 @@ def _describe_job_target(settings: Settings) -> str:
 
 
 def _format_functions(app: Worker) -> str:
-    names = [name.partition(".")[2] for name in app.functions]
-    return ", ".join(names) or "no functions yet; register them with @worker.function"
+    return ", ".join(name.partition(".")[2] for name in app.functions)

@@ -591,7 +591,7 @@ def _suggest_worker_start(task: TaskRow) -> str:
     if app and spec.get("template", spec).get("function") == f"{app}.{LAUNCH_FUNCTION}":
         return f"add {app} to the WARRENER_EXTERNAL_SYSTEMS file of `warrener serve external` or `warrener up`"
     if app:
-        return f"start the Python program that defines `Worker({app!r})`, or pass its module to `warrener up --app`"
+        return f"pass the module with `@task(worker={app!r})` to `warrener serve app` or `warrener up --app`"
     return f"start one with `warrener serve {SERVICE_BY_KIND[task.kind]}`"
 
 

@@ -60,7 +60,8 @@ def send_dispatches(
             and not row.templated
             and (seconds is None or seconds < long_s)
         ):
-            batchable[(not row.limits and row.policy.start_timeout_s is None) or is_direct(tick, row)].append(row)
+            is_plain = not (row.limits or row.policy.is_call) and row.policy.start_timeout_s is None
+            batchable[is_plain or is_direct(tick, row)].append(row)
             has_history = has_history and seconds is not None
             continue
         tick.current_row = row.ref
@@ -82,6 +83,8 @@ def send_dispatches(
 def is_direct(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task is a *direct* function call, which workers start without asking the scheduler first."""
     if not _is_batchable_call(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
+        return False
+    if row.policy.is_call:  # It needs the key for its pickles, which comes with the grant.
         return False
     # Only a refused claim can stop a call from starting after its start deadline.
     deadline = get_start_deadline(tick, row)

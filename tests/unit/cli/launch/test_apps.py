@@ -10,35 +10,37 @@ import pytest
 from warrener.core.errors import InvalidSettingsError
 from warrener_services.cli.launch.app_loader import load_apps
 
-_WORKERS = 'import warrener\none = warrener.Worker("one")\ntwo = warrener.Worker("two")\n'
+_TASK = 'import warrener\n@warrener.task(worker="{}")\ndef {}(): pass\n'
 
 
 @pytest.fixture(autouse=True)
 def _write_app_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    (tmp_path / "my_workers.py").write_text(_WORKERS)
+    (tmp_path / "my_workers.py").write_text(_TASK.format("one", "a") + _TASK.format("two", "b"))
     (tmp_path / "my_empty.py").write_text("")
     (tmp_path / "my_broken.py").write_text("\n1 / 0\n")
     (tmp_path / "my_needy.py").write_text("import no_such_module_at_all\n")
-    (tmp_path / "my_duplicate.py").write_text('import warrener\nx = warrener.Worker("one")\n')
+    (tmp_path / "my_duplicate.py").write_text(_TASK.format("one", "a"))
+    (tmp_path / "my_more.py").write_text("from my_workers import a\n" + _TASK.format("one", "c"))
 
 
 def test_loads_all_workers_of_module_or_only_named_one() -> None:
     assert [worker.app for worker in load_apps(["my_workers"])] == ["one", "two"]
     assert [worker.app for worker in load_apps(["my_workers:two"])] == ["two"]
+    assert [*load_apps(["my_workers:one", "my_more"])[0].functions] == ["one.a", "one.c"]
 
 
 @pytest.mark.parametrize(
     ("named", "message"),
     [
         (["my_nothing"], "no module my_nothing"),
-        (["my_empty"], r'warrener.Worker\("my_empty"\)'),
-        (["my_workers:three"], "no warrener.Worker named 'three'"),
+        (["my_empty"], r'@task\(worker="my_empty"\)'),
+        (["my_workers:three"], 'no top-level function with @task.worker="three"'),
         (["my_broken"], r"ZeroDivisionError: division by zero \(my_broken.py:2\)"),
         (["my_needy"], "needs no_such_module_at_all"),
         (["my_workers.py"], "expected a module name"),
-        (["my_workers", "my_duplicate"], "two workers are named 'one'"),
+        (["my_workers", "my_duplicate"], "two functions are named one.a"),
     ],
 )
 def test_app_that_cannot_be_loaded_is_rejected_with_reason(named: list[str], message: str) -> None:

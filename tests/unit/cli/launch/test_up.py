@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from tests.support.plugins import register_plugin
-from warrener import InvalidSettingsError, Worker
+from warrener import InvalidSettingsError
 from warrener.config.settings import Settings
 from warrener.worker.executor import ExecutorProvider
+from warrener.worker.functions.worker import Worker
 from warrener_services.cli.launch.up import _load_local_settings, _load_plugin_workers
 
 
@@ -32,7 +33,7 @@ def test_plugins_add_workers_and_broken_plugin_is_skipped(
     assert [worker[:2] for worker in _load_plugin_workers(Settings.read(), [])] == [("external", "http-lab")]
     assert "'broken' cannot be imported" in capsys.readouterr().err
     with pytest.raises(InvalidSettingsError, match="http-lab is also the name of an app"):
-        _load_plugin_workers(Settings.read(), [Worker("http-lab")])
+        _load_plugin_workers(Settings.read(), [Worker("http-lab", [])])
 
 
 class IncompleteProvider(ExecutorProvider):

@@ -1,4 +1,4 @@
-"""Tests that async functions run on separate event loops, and that a blocked loop delays other calls only briefly."""
+"""Tests that async functions run on a separate event loop, and that one which blocks it gets a warning."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from typing import Any
 
 import pytest
 
+import warrener
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
-from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions import event_loops
-from warrener.worker.functions.event_loops import EventLoopPool
+from warrener.worker.functions.event_loops import FunctionEventLoop
 from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
@@ -31,17 +31,10 @@ def make_assignment(name: str) -> AssignedAttempt:
 
 
 class BlockingTestbed:
-    """An event loop pool, and an async function that blocks its loop until `gate` is set."""
+    """An event loop for functions."""
 
     def __init__(self) -> None:
-        self.blamed: list[str] = []
-        self.loops = EventLoopPool(lambda blocker: self.blamed.append(blocker.dispatch.body["function"]))
-        self.gate, self.blocked = threading.Event(), threading.Event()
-
-    async def block(self) -> str:
-        self.blocked.set()
-        assert self.gate.wait(60)
-        return "late"
+        self.loops = FunctionEventLoop()
 
     async def run(self, name: str, what: Any) -> Any:
         return await self.loops.run(make_assignment(name), what)
@@ -52,51 +45,7 @@ def blocking(monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockingTestbed]:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.02)
     blocking = BlockingTestbed()
     yield blocking
-    blocking.gate.set()
     blocking.loops.close()
-
-
-async def test_new_call_runs_on_another_loop_while_one_is_blocked(blocking: BlockingTestbed) -> None:
-    async def quick() -> int:
-        return threading.get_ident()
-
-    shared = await blocking.run("quick", quick)
-    assert shared != threading.get_ident()
-    blocker = asyncio.create_task(blocking.run("blocks", blocking.block))
-    await asyncio.to_thread(blocking.blocked.wait, 60)
-    assert await blocking.run("quick", quick) != shared
-    assert blocking.blamed == ["blocks"]
-    blocking.gate.set()
-    assert await blocker == "late"
-
-
-async def test_call_on_blocked_loop_fails_as_lost_and_names_blocker(blocking: BlockingTestbed) -> None:
-    waits = asyncio.Event()
-
-    async def wait() -> None:
-        waits.set()
-        await asyncio.Event().wait()
-
-    waiting = asyncio.create_task(blocking.run("waits", wait))
-    await wait_until(waits.is_set)
-    blocker = asyncio.create_task(blocking.run("blocks", blocking.block))
-    with pytest.raises(TaskFailedError, match="blocked by blocks") as caught:
-        await waiting
-    assert caught.value.cause is FailureCause.LOST
-    blocking.gate.set()
-    assert await blocker == "late"
-
-
-async def test_loop_that_responds_during_probe_is_not_considered_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
-    loop = event_loops._EventLoopThread()
-    await wait_until(loop._loop.is_running)
-    with monkeypatch.context() as patch:  # Simulate the loop's thread responding while the probe is still in progress.
-        patch.setattr(loop._loop, "call_soon_threadsafe", lambda answer: answer())
-        for _ in range(event_loops.ABANDON_AFTER_PROBES):
-            loop.probe()
-    is_blocked = loop.is_blocked
-    loop.close()
-    assert not is_blocked
 
 
 async def test_cancelled_call_can_clean_up(blocking: BlockingTestbed) -> None:
@@ -163,31 +112,25 @@ async def test_failure_message_mentions_that_function_blocked_its_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_loops, "PROBE_INTERVAL_S", 0.02)
-    worker, threads, gate = Worker("app"), FunctionThreadPool(1), threading.Event()
+    threads, gate = FunctionThreadPool(1), threading.Event()
 
-    @worker.function
+    @warrener.task(worker="app")
     async def blocks() -> None:
         assert gate.wait(60)
         raise ValueError("no")
 
-    owner, executor = FakeScheduler(), FunctionCallExecutor(worker, threads)
+    owner, executor = FakeScheduler(), FunctionCallExecutor(Worker("app", [blocks]), threads)
     await owner.listen()
     async with WorkerHarness(owner, executor, SiteLayout("s", tmp_path)):
-        text = []
-        for n in range(2):
-            dispatch = owner.make_dispatch(n, kind=TaskKind.CALL, app="app", body={"function": "app.blocks"})
-            await owner.send_dispatches(dispatch, task_queue="call.app", claim=False)
-            await wait_until(lambda: executor._blocking)
-            gate.set()
-            text.append((await owner.next_report()).message.partition("\n")[0])
+        dispatch = owner.make_dispatch(kind=TaskKind.CALL, app="app", body={"function": "app.blocks"})
+        await owner.send_dispatches(dispatch, task_queue="call.app", claim=False)
+        await wait_until(lambda: any(call.assignment.warning for call in executor._loop._calls))
+        gate.set()
+        message = (await owner.next_report()).message
     executor.close()
     threads.shutdown()
     await owner.close()
-    advice = "await its slow operations, or make it a plain `def`"
-    assert text == [
-        f"ValueError: no; app.blocks blocks its event loop; {advice}",
-        (
-            "ValueError: no; app.blocks has blocked its event loop before, "
-            f"so each call runs on a dedicated loop; {advice}"
-        ),
-    ]
+    assert message.partition("\n")[0] == (
+        "ValueError: no; app.blocks blocks the event loop of all async functions of its worker; "
+        "await its slow operations, make it a plain `def`, or set isolate=True"
+    )

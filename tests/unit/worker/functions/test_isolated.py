@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +21,7 @@ from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.functions import process_globals
+from warrener.worker.functions.registry import list_worker_tasks
 from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
@@ -32,112 +31,109 @@ APP = """
 import asyncio, os, signal, subprocess, sys, time
 from pathlib import Path
 import warrener
-from warrener import Worker
+from warrener import task
 
-worker = Worker("apart", isolate=True)
-
-@worker.function
+@task(worker="apart", isolate=True)
 def pid(): return os.getpid()
 
-@worker.function
+@task(worker="apart", isolate=True)
 async def adds(a: int, b: int = 1):
     await asyncio.sleep(0)
     return {"sum": a + b}
 
-@worker.function
+@task(worker="apart", isolate=True)
 def exits(): os._exit(3)
 
-@worker.function
+@task(worker="apart", isolate=True)
 def crashes(): os.kill(os.getpid(), signal.SIGSEGV)
 
-@worker.function
+@task(worker="apart", isolate=True)
 def is_killed(): os.kill(os.getpid(), signal.SIGKILL)
 
-@worker.function
+@task(worker="apart", isolate=True)
 def forks_and_exits():
     if os.fork() == 0:
         time.sleep(60)
     os._exit(3)
 
-@worker.function
+@task(worker="apart", isolate=True)
 def raises(): raise ValueError("no")
 
-@worker.function
+@task(worker="apart", isolate=True)
 def leaves(): sys.exit(4)
 
-@worker.function(isolate=True)
+@task(worker="apart", isolate=True)
 def floods(): print("x" * 200_000)
 
-@worker.function
+@task(worker="apart", isolate=True)
 def prints():
     print("out")
     print("err", file=sys.stderr)
     sys.stdout.buffer.write(b"")
 
-@worker.function
+@task(worker="apart", isolate=True)
 def speaks_otherwise():
     sys.stdout.buffer.write("bytes\\n".encode())
     os.write(1, b"by number\\n")
     subprocess.run(["echo", "by a child"])
     assert sys.stdout.name and sys.stdout.mode
 
-@worker.function
+@task(worker="apart", isolate=True)
 def reads_settings():
     from warrener.config.settings import Settings
     return Settings.read().slots > 0
 
-@worker.function
+@task(worker="apart", isolate=True)
 def leaves_a_talker():
     subprocess.Popen(["sh", "-c", "sleep 0.2; echo too late"])
 
-@worker.function
+@task(worker="apart", isolate=True)
 def closes():
     signal.alarm(600)
     with sys.stdout as out: out.write("the last\\n")
 
-@worker.function
+@task(worker="apart", isolate=True)
 def alarm():
     return signal.alarm(0)
 
-@worker.function
+@task(worker="apart", isolate=True)
 def detaches(file: str):
     child = subprocess.Popen(["/bin/sleep", "60"], start_new_session=True, env={})
     Path(file).write_text(f"{os.getpid()} {child.pid}")
     time.sleep(60)
 
-@worker.function
+@task(worker="apart", isolate=True)
 def spins(file: str):
     child = subprocess.Popen(["sleep", "60"])
     Path(file).write_text(f"{os.getpid()} {child.pid}")
     while True: pass
 
-@worker.function
+@task(worker="apart", isolate=True)
 def grows(): grows.kept = b"x" * 300_000_000
 
-@worker.function(isolate=False)
+@task(worker="apart")
 def here(): return os.getpid()
 
-@worker.function
+@task(worker="apart", isolate=True)
 def keep_running():
     before = warrener.last_progress()
     warrener.progress(0.5, "half")
     warrener.progress(0.75, "more")
     return before
 
-@worker.function(isolate=False)
+@task(worker="apart")
 def keep_running_here(): return keep_running()
 
-@worker.function(isolate=False)
+@task(worker="apart")
 async def keep_running_async():
     await asyncio.sleep(0)
     return keep_running()
-
-worker.run()
 """
 
 
 class Caller:
-    def __init__(self, worker: Worker) -> None:
+    def __init__(self) -> None:
+        worker = Worker("apart", list_worker_tasks(["apart_app"]), ["apart_app"])
         self.executor = FunctionCallExecutor(worker, FunctionThreadPool(2))
         self.printed: list[tuple[str, str]] = []
 
@@ -153,12 +149,8 @@ class Caller:
 async def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Caller]:
     (tmp_path / "apart_app.py").write_text(APP)
     monkeypatch.syspath_prepend(tmp_path)
-    # This makes `worker.run()` at the end of the module exit immediately.
-    monkeypatch.setattr(process_globals, "is_subprocess", True)
-    with pytest.raises(SystemExit):
-        import_module("apart_app")
-    monkeypatch.setattr(process_globals, "is_subprocess", False)
-    caller = Caller(process_globals.workers["apart"])
+    monkeypatch.delitem(sys.modules, "apart_app", raising=False)
+    caller = Caller()
     yield caller
     caller.executor.close()
 
@@ -278,11 +270,8 @@ def test_subprocess_exits_when_worker_is_killed(tmp_path: Path) -> None:
     script = f"""
 import asyncio, sys
 sys.path[:0] = {[str(Path(__file__).parents[4]), str(tmp_path)]!r}
-from tests.unit.worker.functions.test_isolated import Caller, process_globals
-process_globals.is_subprocess = True
-try: import apart_app
-except SystemExit: pass
-asyncio.run(Caller(process_globals.workers["apart"])("spins", file={str(file)!r}))
+from tests.unit.worker.functions.test_isolated import Caller
+asyncio.run(Caller()("spins", file={str(file)!r}))
 """
     worker = subprocess.Popen([sys.executable, "-c", script])
     wait_until_sync(lambda: file.exists() and file.read_text())

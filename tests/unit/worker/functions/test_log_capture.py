@@ -16,16 +16,16 @@ import pytest
 
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler
+from warrener import task
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.functions.event_loops import EventLoopPool
+from warrener.worker.functions.event_loops import FunctionEventLoop
 from warrener.worker.functions.log_capture import _capture, capture_output
+from warrener.worker.functions.registry import list_worker_tasks
 from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker
-
-worker = Worker("talks")
 
 
 def emit_output(text: str) -> None:
@@ -34,7 +34,7 @@ def emit_output(text: str) -> None:
     logging.getLogger("mine").warning("heard %s", text)
 
 
-@worker.function
+@task(worker="talks")
 def writes_otherwise() -> None:
     with sys.stdout as out:
         out.write("a,b\n")
@@ -43,12 +43,12 @@ def writes_otherwise() -> None:
         text.write("text\n")
 
 
-@worker.function
+@task(worker="talks")
 def plain(text: str) -> None:
     emit_output(text)
 
 
-@worker.function
+@task(worker="talks")
 async def waits(text: str) -> None:
     emit_output(text)
     await asyncio.gather(asyncio.create_task(_later(text)), asyncio.to_thread(sys.stdout.write, f"thread {text}\n"))
@@ -59,7 +59,7 @@ async def _later(text: str) -> None:
     sys.stdout.write(f"later {text}\n")  # Use a single write, because other threads could print between two writes.
 
 
-@worker.function
+@task(worker="talks")
 def floods() -> None:
     for number in range(100_000):
         print(number)
@@ -78,7 +78,7 @@ async def call(executor: FunctionCallExecutor, function: str, **args: Any) -> di
 
 async def test_each_call_captures_only_its_own_output(capsys: pytest.CaptureFixture[str]) -> None:
     threads = FunctionThreadPool(4)
-    executor = FunctionCallExecutor(worker, threads)
+    executor = FunctionCallExecutor(Worker("talks", list_worker_tasks([__name__])), threads)
     with capture_output(), capture_output():
         print("between")
         outputs = await asyncio.gather(
@@ -99,7 +99,7 @@ async def test_each_call_captures_only_its_own_output(capsys: pytest.CaptureFixt
 async def test_large_output_from_thread_is_captured_completely() -> None:
     threads = FunctionThreadPool(1)
     with capture_output():
-        stored = await call(FunctionCallExecutor(worker, threads), "floods")
+        stored = await call(FunctionCallExecutor(Worker("talks", list_worker_tasks([__name__])), threads), "floods")
     assert stored["stdout"].count("\n") == 100_000
     threads.shutdown()
 
@@ -107,7 +107,7 @@ async def test_large_output_from_thread_is_captured_completely() -> None:
 async def test_streams_support_context_manager_and_binary_writes() -> None:
     threads = FunctionThreadPool(1)
     with capture_output():
-        executor = FunctionCallExecutor(worker, threads)
+        executor = FunctionCallExecutor(Worker("talks", list_worker_tasks([__name__])), threads)
         for _ in range(2):  # The second call shows that the first did not close the streams.
             assert (await call(executor, "writes_otherwise"))["stdout"] == "a,b\nbytes\ntext\n"
     executor.close()
@@ -116,7 +116,7 @@ async def test_streams_support_context_manager_and_binary_writes() -> None:
 
 async def test_output_is_delivered_before_completion_when_calls_finish_together() -> None:
     outputs: list[str] = []
-    loops, over = EventLoopPool(lambda _: None), threading.Event()
+    loops, over = FunctionEventLoop(), threading.Event()
 
     async def do(what: Any) -> None:
         what()

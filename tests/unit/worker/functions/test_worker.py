@@ -1,12 +1,8 @@
-"""Tests for registering Python functions with a `Worker` and calling them by name."""
+"""Tests for the tasks of a long-running worker."""
 
 from __future__ import annotations
 
 import asyncio
-import functools
-import importlib
-import os
-import subprocess
 import sys
 import threading
 from contextvars import ContextVar
@@ -17,60 +13,60 @@ from typing import Any
 import pytest
 
 from tests.support.worker_harness import FakeScheduler
+from warrener import shell, task
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.executor import AssignedAttempt
+from warrener.worker.functions.registry import list_worker_tasks
 from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker, _SourceWatcher
 from warrener.worker.results import build_failure_from_error
 
-worker = Worker("images")
 
-
-@worker.function
+@task(worker="images")
 def thumbnail(path: str, size: int = 128) -> dict[str, Any]:
     return {"path": path, "size": size}
 
 
-@worker.function(name="deep.fetch")
+@task(worker="images")
 async def fetch(url: str) -> str:
     await asyncio.sleep(0)
     return url
 
 
-@worker.function
+@task(worker="images")
 def leave() -> None:
     sys.exit(3)
 
 
-@worker.function
+@task(worker="images")
 def exhausted() -> None:
     raise StopIteration
 
 
-@worker.function
+@task(worker="images")
 def closed() -> None:
     raise GeneratorExit
 
 
-@worker.function
+@task(worker="images")
 def unanswered() -> None:
     raise TimeoutError("timed out")
 
 
-@worker.function
+@task(worker="images")
 async def exhausted_loop() -> None:
     raise StopIteration
 
 
-@worker.function
+@task(worker="images")
 def decorated() -> Any:
     return fetch("x")
 
 
-@worker.function
+@task(worker="images")
 def fails() -> None:
     raise TaskFailedError(FailureCause.EXIT, "told so")
 
@@ -79,7 +75,7 @@ async def call(function: str, args: Any = None) -> Any:
     body = {"function": function} | ({} if args is None else {"args": args})
     dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body=body)
     threads = FunctionThreadPool(1)
-    executor = FunctionCallExecutor(worker, threads)
+    executor = FunctionCallExecutor(Worker("images", list_worker_tasks([__name__])), threads)
     try:
         assignment = AssignedAttempt(
             dispatch, SiteLayout("s", Path()), "0" * 32, InstanceId("b"), None, lambda *_: None
@@ -95,7 +91,7 @@ async def test_sync_and_async_functions_accept_keyword_or_positional_arguments()
     assert await call("images.thumbnail", ["a", 1]) == {"path": "a", "size": 1}
     # The argument is not converted to the annotated type.
     assert await call("images.thumbnail", {"path": "a", "size": "64"}) == {"path": "a", "size": "64"}
-    assert await call("images.deep.fetch", {"url": "u"}) == "u"
+    assert await call("images.fetch", {"url": "u"}) == "u"
     assert await call("images.decorated") == "x"
 
 
@@ -144,49 +140,30 @@ def without_the_test(frames: TracebackType | None) -> TracebackType | None:
     return frames
 
 
-@pytest.mark.expensive
-def test_worker_without_broker_exits_and_suggests_warrener_up(tmp_path: Path) -> None:
-    (tmp_path / "images.py").write_text('from warrener import Worker\nWorker("images").run()\n')
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
-    command = [sys.executable, "images.py"]
-    done = subprocess.run(
-        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60, check=False
-    )
-    assert done.returncode == 2
-    assert "WARRENER_BROKER is not set" in done.stderr
-    assert "run `warrener up --app images` instead" in done.stderr
-
-
-def test_invalid_function_registrations_are_rejected() -> None:
-    mine = Worker("mine")
-    with pytest.raises(InvalidSettingsError, match="is not a valid name for a function"):
-        mine.function(lambda: None)
-    with pytest.raises(InvalidSettingsError, match="is not a valid name for a function"):
-        mine.function(functools.partial(print))
-    mine.function(print)
-    with pytest.raises(InvalidSettingsError, match="registered twice"):
-        mine.function(print)
-    with pytest.raises(InvalidSettingsError, match="generator"):
-
-        @mine.function
-        def stream():  # type: ignore[no-untyped-def]
-            yield 1
-
-    with pytest.raises(InvalidSettingsError, match="app name"):
-        Worker("My App")
+def test_options_of_the_other_kind_of_task_are_rejected() -> None:
+    with pytest.raises(TypeError, match="cpus does not apply with worker="):
+        thumbnail.options(cpus=2)
+    with pytest.raises(TypeError, match="isolate applies only to a task that has a worker"):
+        task(thumbnail.function, isolate=True)
+    with pytest.raises(TypeError, match="set isolate in @task"):
+        thumbnail.options(isolate=True)
+    with pytest.raises(TypeError, match="worker applies only to functions"):
+        shell.options(worker="images")
+    with pytest.raises(InvalidSettingsError, match="worker name"):
+        Worker("My App", [])
 
 
 variable: ContextVar[str] = ContextVar("variable", default="clean")
 
 
-@worker.function
+@task(worker="images")
 def swap(value: str) -> str:
     before = variable.get()
     variable.set(value)
     return before
 
 
-@worker.function
+@task(worker="images")
 async def swap_twice(value: str) -> list[str]:
     before = swap(value)
     await asyncio.sleep(0)
@@ -214,9 +191,9 @@ async def test_cancel_reports_running_thread_and_drops_queued_call() -> None:
     stuck = asyncio.create_task(run_in_thread(threads, block, lingering.append))
     behind = asyncio.create_task(run_in_thread(threads, lambda: pytest.fail("it began"), lingering.append))
     await asyncio.to_thread(started.wait, 30)
-    for task in (stuck, behind):
-        task.cancel()
-        await asyncio.wait([task])
+    for one in (stuck, behind):
+        one.cancel()
+        await asyncio.wait([one])
     assert [future.running() for future in lingering] == [True]
     gate.set()
     assert await run_in_thread(threads, lambda: 7, lingering.append) == 7
@@ -251,9 +228,9 @@ async def test_thread_pool_respects_maximum_size() -> None:
 
 
 def test_edited_module_gives_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (path := tmp_path / "edited_app.py").write_text('from warrener import Worker\nworker = Worker("edited")\n')
+    (path := tmp_path / "edited_app.py").write_text("")
     monkeypatch.syspath_prepend(tmp_path)
-    app = importlib.import_module("edited_app").worker
+    app = Worker("edited", list_worker_tasks(["edited_app"]), ["edited_app"])
     monkeypatch.setitem(sys.modules, "edited_app", sys.modules.pop("edited_app"))
     before, after = _SourceWatcher(app), _SourceWatcher(app)
     assert before.get_warning() == ""

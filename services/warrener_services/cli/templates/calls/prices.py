@@ -1,17 +1,15 @@
 """Functions for workflows to call. Serve them with `warrener up --app prices`."""
 
-from warrener import Worker
-
-worker = Worker("prices")
+from warrener import task
 
 
-@worker.function
+@task(worker="prices")
 def with_tax(euros: float, rate: float = 0.19) -> float:
     """Add the tax to a price."""
     return round(euros * (1 + rate), 2)
 
 
-@worker.function
+@task(worker="prices")
 def label(euros: float) -> str:
     """Format a price for display."""
     return f"{euros:.2f} €"
