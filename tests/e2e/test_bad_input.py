@@ -188,7 +188,7 @@ def test_second_up_in_same_directory_is_rejected(terminal: MistakeTerminal) -> N
 @pytest.mark.parametrize(
     ("module", "text", "expected"),
     [
-        ("nothing", "x = 1\n", "has no worker"),
+        ("nothing", "x = 1\n", "has no top-level function"),
         ("needs", "import nowhere_at_all\n", "needs nowhere_at_all, which is not installed"),
         ("syntax", "\ndef f(:\n", "(syntax.py:2)"),
         ("zero", "1 / 0\n", "ZeroDivisionError: division by zero (zero.py:1)"),

@@ -212,7 +212,7 @@ def test_options_have_the_names_of_the_yaml_fields() -> None:
         return {name for form in forms for name in form["properties"]}
 
     task_fields = list_fields("TaskFieldsSpec", "ResourcesSpec", "ForEachSpec")
-    assert TaskOptions.__annotations__.keys() - task_fields == {"name", "secrets", "worker"}
+    assert TaskOptions.__annotations__.keys() - task_fields == {"name", "secrets", "worker", "isolate", "once"}
     workflow_fields = list_fields("SubWorkflow", "ScheduleSpec")
     assert WorkflowOptions.__annotations__.keys() - workflow_fields == {"name", "logical_date", "inputs", "driver"}
 
