@@ -24,6 +24,7 @@ from warrener import AsyncClient, Client, TaskFailedError
 from warrener.core.errors import FailureCause, GatewayUnavailableError, InvalidWorkflowError
 
 ROOT = Path(__file__).parents[2]
+APP_OPTIONS = ("--app=sums", "--app=images", "--app=flow")
 APP = """\
 import time
 from pathlib import Path
@@ -131,7 +132,7 @@ class UpProcess:
         screen = self.directory / "screen"
         with screen.open("wb") as file:
             self._process = subprocess.Popen(
-                [Path(sys.executable).with_name("warrener"), "up", "--app=sums", "--app=images", "--app=flow", "--slots=8"],
+                [Path(sys.executable).with_name("warrener"), "up", "--slots=8", *APP_OPTIONS],
                 cwd=self.directory, stdout=file, stderr=subprocess.STDOUT,
                 env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_LOAD_THROTTLE": "false"},
             )  # fmt: skip
