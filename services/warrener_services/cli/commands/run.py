@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import reprlib
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.core.errors import InvalidRequestError
 from warrener.runtime.gc_tuning import skip_collection_at_exit
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
@@ -24,7 +23,7 @@ from warrener_services.cli.commands.submit import (
     print_schedule_hint,
     print_submitted_run,
 )
-from warrener_services.cli.formatting.terminal import format_block, format_one_line, print_json, print_line
+from warrener_services.cli.formatting.terminal import print_json, print_line
 from warrener_services.cli.options import (
     BatchOptionsOption,
     CodeDirOption,
@@ -36,7 +35,6 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.client.runner import FinishedRun
     from warrener.client.workflow_files import LoadedWorkflow
 
 _EPILOG = """
@@ -159,7 +157,9 @@ def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> in
     except Exception as error:  # noqa: BLE001 - the user's code can raise anything
         sys.stderr.write(format_user_traceback(error))
         return 1
-    for label, text in _format_value(value).items():
+    from warrener_services.cli.formatting.live_view import format_return_value
+
+    for label, text in format_return_value(value).items():
         print_line(f"{label}:\n{text}" if "\n" in text else f"{label}: {text}")
     return 0
 
@@ -190,7 +190,6 @@ def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: b
             done.summary,
             as_json=as_json,
             state_dir=done.connection.state_dir,
-            values=None if as_json else _format_return_value(done, workflow),
             retry_hint=_format_retry_hint(workflow, done.id),
             ui_hint=done.ui_hint,
         )
@@ -205,29 +204,3 @@ def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:
         f"To continue after the finished calls: warrener rerun {run} --watch (add --with FILE after an edit)\n"
         "Repeating the command starts again, and reuses only cached results."
     )
-
-
-def _format_return_value(done: FinishedRun, workflow: LoadedWorkflow) -> dict[str, str] | None:
-    """Return what the summary shows of a Python workflow's result, or `None` for any other workflow."""
-    from warrener.client.results import load_run_result
-    from warrener.client.workflow_files import has_driver
-    from warrener.sdk.encoding import SerializationError
-
-    if not has_driver(workflow.definition.definition):
-        return None
-    try:
-        value = load_run_result(done.client, done.id) if done.summary.has_succeeded else None
-    except (SerializationError, WarrenerError) as error:  # The run has succeeded nevertheless.
-        return {"Returned": f"a value that cannot be shown ({format_one_line(str(error), 400)})"}
-    return _format_value(value)
-
-
-def _format_value(value: object) -> dict[str, str]:
-    short = reprlib.Repr()
-    short.maxstring = short.maxother = 400
-    short.maxlist = short.maxtuple = short.maxdict = short.maxset = 20
-    if value is None:
-        return {}
-    text = short.repr(value)
-    is_table = "\n" in text and not isinstance(value, (list, tuple, dict, set))
-    return {"Returned": format_block(repr(value)) if is_table else format_one_line(text, 1_000)}

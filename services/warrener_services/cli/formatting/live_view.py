@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import reprlib
 import signal
 import sys
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
@@ -38,7 +39,7 @@ from warrener.client.run_summary import RunSummary, summarize_run
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
 from warrener.core.control_characters import shorten_reason, strip_control_characters
-from warrener.core.errors import ConflictError
+from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.shell_and_paths import is_url
@@ -50,6 +51,7 @@ from warrener.sdk.encoding import to_readable
 from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (
     create_console,
+    format_block,
     format_one_line,
     print_json,
     print_line,
@@ -247,7 +249,6 @@ def print_summary(
     *,
     as_json: bool = False,
     state_dir: Path | None = None,
-    values: Mapping[str, str] | None = None,
     retry_hint: str = "",
     ui_hint: str = "",
 ) -> int:
@@ -258,7 +259,6 @@ def print_summary(
         summary: The run's summary.
         as_json: Whether to print JSON.
         state_dir: The state directory of a server on this machine. The default is the current project's.
-        values: The values to show, by label. The default is the outputs of the run's last tasks.
         retry_hint: Says how to continue after a failure. The default suggests `warrener rerun`.
         ui_hint: Says how to see the run in a browser, if the link that was printed earlier stops working.
     """
@@ -278,7 +278,8 @@ def print_summary(
         print_line("\n".join(["", *failure.format_lines(), ""]))
     style = "bold green" if summary.has_succeeded else "bold red"
     create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)
-    for label, value in (_format_outputs(client, run) if values is None else values).items():
+    format_values = _format_result if any(task.is_driver for task in run.tasks) else _format_outputs
+    for label, value in format_values(client, run).items():
         print_line(f"{label}:\n{value}" if "\n" in value else f"{label}: {value}")
     for warning in summary.warnings[:_MAX_LISTED]:
         print_line(f"Task {warning}")
@@ -331,6 +332,29 @@ def _get_outputs(client: Client, run: RunDetailView) -> dict[str, Json]:
     except ConflictError as error:  # They are too large for one response.
         print_stderr(f"warning: {error}")
         return {}
+
+
+def _format_result(client: Client, run: RunDetailView) -> dict[str, str]:
+    """Format the return value of a Python workflow."""
+    from warrener.client.results import load_run_result
+    from warrener.sdk.encoding import SerializationError
+
+    try:
+        return format_return_value(load_run_result(client, run.id)) if run.state == RunState.SUCCEEDED else {}
+    except (SerializationError, WarrenerError) as error:  # The run has succeeded nevertheless.
+        return {"Returned": f"a value that cannot be shown ({format_one_line(str(error), 400)})"}
+
+
+def format_return_value(value: object) -> dict[str, str]:
+    """Return what a summary shows of a workflow function's result, by label."""
+    short = reprlib.Repr()
+    short.maxstring = short.maxother = 400
+    short.maxlist = short.maxtuple = short.maxdict = short.maxset = 20
+    if value is None:
+        return {}
+    text = short.repr(value)
+    is_table = "\n" in text and not isinstance(value, (list, tuple, dict, set))
+    return {"Returned": format_block(repr(value)) if is_table else format_one_line(text, 1_000)}
 
 
 def _format_outputs(client: Client, run: RunDetailView) -> dict[str, str]:
