@@ -34,6 +34,12 @@ def step(name):
 def read(path):
     return step.function(path.read_text())
 
+@task
+def append(name):
+    with open("model", "w" if name == "a" else "a") as model:
+        model.write(step.function(name))
+    return Path("model")
+
 @workflow
 def flow(extra: str = "x"):
 """
@@ -140,6 +146,15 @@ def test_calls_after_a_changed_state_run_again(project: Project) -> None:
     project.terminal.check_output("run", "flow.py")
     run.rerun()
     assert (run.result(60), project.take_log()) == (None, "a b c b c")
+
+
+@pytest.mark.slow
+def test_call_runs_again_if_its_returned_file_was_replaced_after_the_run(project: Project) -> None:
+    project.fail('model = append("a"); append("b"); step("c"); return read(model)', "c")
+    assert project.rerun() == "c ab"
+    (project.terminal.directory / "model").write_text("other")
+    assert "Returned: 'ab'" in project.terminal.check_output("rerun", "last", "--from", "step", "--watch")
+    assert project.take_log() == "a b c ab"
 
 
 @pytest.mark.slow

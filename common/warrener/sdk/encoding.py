@@ -69,6 +69,15 @@ def iter_references(node: Any) -> Iterator[dict[str, Any]]:
             pending.extend(item.values())
 
 
+def iter_shared_files(node: Any) -> Iterator[tuple[str, str]]:
+    """Yield the path and the digest of each file in an encoded result that its task has written in the project."""
+    if get_tag(node) == "file" and node.get("is_shared") and isinstance(reference := node.get(VALUE), dict):
+        yield str(node.get("path")), str(reference.get(VALUE))
+    elif isinstance(node, (list, dict)):
+        for item in node.values() if isinstance(node, dict) else node:
+            yield from iter_shared_files(item)
+
+
 def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
     """Return an encoded value as plain JSON, for commands and parameters.
 

@@ -56,6 +56,7 @@ from warrener.messages.files import (
     TaskFiles,
 )
 from warrener.messages.run_files import MAX_DRY_RUN_TASKS, RunFileRequest, RunFileResponse
+from warrener.sdk.storage import hash_tree, list_tree
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.targets.shell_setup import wrap_with_setup
@@ -223,6 +224,8 @@ class JobFiles:
         if query.is_linked and query.recorded is not None:
             now = await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)
             change = await self._find_change(batch, query, query.time_s, now)
+            if query.returned and not change:
+                change = await run_in_thread(self._find_replaced_result, query, now.project_dir)
             is_hidden = change and now.digests.digest == query.recorded.input_digest  # The file is not an input.
             digest = _hash(change) if is_hidden else now.digests.digest if change else query.recorded.input_digest
             return now.digests.model_copy(update={"digest": digest})
@@ -233,6 +236,18 @@ class JobFiles:
                 raise
             change = str(error)
         return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
+
+    def _find_replaced_result(self, query: InputQuery, project_dir: Path | None) -> str:
+        """Name a file that a function has returned, if it is gone or has changed since the run ended. This blocks."""
+        for name, digest in query.returned.items():
+            with suppress(OSError, TaskFailedError, ValueError):
+                if project_dir is not None:
+                    path = self.access.resolve(project_dir / name)
+                    changed_s = max((path.parent / one).stat().st_ctime for one in list_tree(str(path)))
+                    if changed_s <= (query.run_ended_s or 0) or hash_tree(str(path)) == digest:
+                        continue
+            return f"{name} changed"
+        return ""
 
     async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float, now: _Resolved | None = None) -> str:
         """Say how the inputs of a task have changed, if so. Without `now`, it gets the same upstream outputs."""
