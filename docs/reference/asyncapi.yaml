@@ -2669,6 +2669,20 @@ components:
           default: false
           title: Is Linked
           type: boolean
+        returned:
+          additionalProperties:
+            type: string
+          default: {}
+          title: Returned
+          type: object
+        run_ended_s:
+          anyOf:
+          - maximum: 1000000000000.0
+            minimum: -1000000000000.0
+            type: number
+          - type: 'null'
+          default: null
+          title: Run Ended S
       required:
       - n
       - job
