@@ -2464,12 +2464,15 @@ components:
           items:
             additionalProperties: true
             type: object
+          maxItems: 100000
           title: Entries
           type: array
         is_last:
           title: Is Last
           type: boolean
         replayed:
+          maximum: 2147483647
+          minimum: -1
           title: Replayed
           type: integer
       required:

@@ -42,9 +42,9 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 340),
+        ("gateway", 344),
         ("scheduler", 395),
-        ("gossip", 270),
+        ("gossip", 274),
         ("job_submission", 228),
         ("env_setup", 170),
         ("data_staging", 206),

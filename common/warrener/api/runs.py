@@ -457,14 +457,20 @@ class DryRunCall(RequestModel):
 
     name: str = Field(max_length=200)
     task: dict[str, Json] = Field(description="Its fields, as in a workflow file.")
-    needs: list[str] = Field(default=[], description="The earlier calls whose files it gets.")
-    after: list[str] = Field(default=[], description="The earlier calls on whose results its cache key depends.")
+    needs: list[LongString] = Field(
+        default=[], max_length=100_000, description="The earlier calls whose files it gets."
+    )
+    after: list[LongString] = Field(
+        default=[], max_length=100_000, description="The earlier calls on whose results its cache key depends."
+    )
 
 
 class DryRunRequest(SubmitRequest):
     """A submission whose first run is to be predicted."""
 
-    calls: list[DryRunCall] = Field(default=[], description="For a Python workflow, the calls to predict, in order.")
+    calls: list[DryRunCall] = Field(
+        default=[], max_length=100_000, description="For a Python workflow, the calls to predict, in order."
+    )
 
 
 class DryRunTaskView(ResponseModel):

@@ -14,7 +14,7 @@ from typing import Annotated
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import Count, SanitizeForStorage
+from warrener.core.field_types import MAX_INT32, Count, SanitizeForStorage
 from warrener.core.json_utils import Json
 from warrener.messages.base import MessageModel
 
@@ -30,9 +30,9 @@ class HistoryPage(MessageModel):
     """The entries of a run's history from the position `start`."""
 
     start: Count
-    entries: list[dict[str, Json]]
+    entries: list[dict[str, Json]] = Field(max_length=100_000)
     is_last: bool
-    replayed: int
+    replayed: int = Field(ge=-1, le=MAX_INT32)
     """The number of entries that the latest accepted turn had, or -1 if there is none."""
 
 

@@ -20,7 +20,9 @@ from warrener.core.json_utils import Json
 
 _TIME_FIELDS = frozenset({"at", "logical_time", "not_before", "searched_until"})
 """The fields that hold timestamps, in addition to those whose names end with `_at`."""
-_DATA_FIELDS = frozenset({"approval_fields", "counts", "detail", "output", "param_summary", "params", "spec"})
+_DATA_FIELDS = frozenset(
+    {"approval_fields", "counts", "detail", "exception", "output", "param_summary", "params", "spec"}
+)
 """The fields that hold plain JSON. In any other field, an object is a nested model."""
 
 

@@ -24,6 +24,7 @@ WITHOUT_JSON = {
     "admin pools rotate": "it prints JSON for RabbitMQ",
     "up": "it runs services",
     "auth login": "it is interactive",
+    "debug": "it is interactive",
     "auth logout": "it has no result",
     "ui": "prints only a link",
     "tasks defer": "prints only a token",

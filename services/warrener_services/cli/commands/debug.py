@@ -25,7 +25,7 @@ def debug(run: RunOrTaskArgument, task: TaskArgument = None) -> None:
 
     Its side effects happen again, but the run does not change.
     """
-    from warrener.client.debugging import debug_task, load_failed_task
+    from warrener_services.cli.debugging import debug_task, load_failed_task
 
     with open_client() as client:
         failed = load_failed_task(client, *split_run_and_task(run, task))

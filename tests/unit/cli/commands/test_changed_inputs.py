@@ -15,7 +15,15 @@ from warrener_services.cli.input_parsing import read_params
 
 def make_task(name, kind, state):
     return SimpleNamespace(
-        name=name, kind=kind, state=state, worker="a", cause=None, message=None, partial_output_dir=None
+        name=name,
+        kind=kind,
+        state=state,
+        worker="a",
+        cause=None,
+        message=None,
+        partial_output_dir=None,
+        is_call=False,
+        excused=False,
     )
 
 

@@ -59,7 +59,7 @@ def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_rerun_applies_to_all_given_runs(
     monkeypatch: pytest.MonkeyPatch, options: list[str], fields: dict[str, Any]
 ) -> None:
-    requests, runs = stub_client_responses(monkeypatch), [RUN, f"e{RUN[1:]}"]
+    requests, runs = stub_client_responses(monkeypatch, ticket="1"), [RUN, f"e{RUN[1:]}"]
     done = CliRunner().invoke(app, ["rerun", *runs, RUN, *options])
     assert (done.exit_code, done.output.count("Rerunning")) == (0, 2)
     assert sorted(requests.path for requests in requests) == [f"/runs/{run}/rerun" for run in runs]
@@ -67,7 +67,7 @@ def test_rerun_applies_to_all_given_runs(
 
 
 def test_rejected_rerun_does_not_stop_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    stub_client_responses(monkeypatch)
+    stub_client_responses(monkeypatch, ticket="1")
     done = CliRunner().invoke(app, ["rerun", "not/found", RUN])
     assert (done.exit_code, done.stdout.count("Rerunning"), "not/found" in done.stderr) == (2, 1, True)
 
