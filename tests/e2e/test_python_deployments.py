@@ -118,7 +118,7 @@ def test_schedule_backfill_and_trigger(terminal: Terminal, client: Client) -> No
 
 def test_workflow_functions_leave_the_only_slot_to_their_calls(terminal: Terminal, client: Client) -> None:
     (file := terminal.directory / "chains.py").write_text(CHAIN)
-    client.apply({"limits": {"licence": 1}})
+    client.apply({"limits": {"licence": 1}, "policy": {"quotas": {"*": {"max_running": 1}}}})
     runs = client.submit_many(f"{file}:chain", [{"params": {"n": n}, "max_parallel": 1} for n in range(20)])
     assert [run.result(100) for run in runs] == [[n + 2, n + 1] for n in range(20)]
 
