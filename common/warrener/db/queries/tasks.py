@@ -164,7 +164,7 @@ _DISPLAY_RANK = case(
 _COUNTS_AS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
 STARTED_AT = func.coalesce(tasks.c.started_at, case((tasks.c.kind == TaskKind.WORKFLOW, tasks.c.dispatched_at)))
 """When the latest attempt started. A task that runs a sub-workflow is dispatched, but no worker starts it."""
-_IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX), IS_COUNTED)
+_IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 """The condition that users see a task. The task that reads the items of a map is reported through that map."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
     tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), _IS_LISTED)
@@ -246,8 +246,8 @@ class TaskQueries(BaseQueries):
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return the number of a run's tasks in each state."""
-        query = select(VISIBLE_STATE, func.count()).where(tasks.c.run == run, _IS_LISTED).group_by(VISIBLE_STATE)
-        return self._fetch_dict(query)
+        query = select(VISIBLE_STATE, func.count()).where(tasks.c.run == run, _IS_LISTED, IS_COUNTED)
+        return self._fetch_dict(query.group_by(VISIBLE_STATE))
 
     def count_cache_hits(self, run: RunId) -> int:
         """Return how many of a run's tasks outside maps got a cached result."""
@@ -291,6 +291,8 @@ class TaskQueries(BaseQueries):
 
     def _build_select_listed(self, run: RunId, criteria: TaskFilter) -> Select[Any]:
         query = select(*_LIST_COLUMNS).where(tasks.c.run == run, _IS_LISTED)
+        # The output of a workflow function, which is the first task, is the result of its run.
+        query = query.where(IS_COUNTED | (tasks.c.n == 0) if criteria.with_output else IS_COUNTED)
         if criteria.group:
             query = query.where(self._build_group_condition(run, criteria.group))
         if criteria.states:

@@ -182,7 +182,7 @@ def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _T
             task.state in (TaskState.WAITING, TaskState.DEFERRED) and task.child_run is None,
             task.child_run is not None,
         )
-        if task.wait_type is DeferredWaitType.CALLS:
+        if task.wait_type is DeferredWaitType.CALLS:  # One of its calls is the reason.
             return None
         if task.wait_type is DeferredWaitType.DRIVER and len(sample.tasks) > 1:
             return None  # Its program is waiting for the other tasks.

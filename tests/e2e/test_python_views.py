@@ -1,0 +1,178 @@
+"""Tests of what people see of a Python workflow's run, and of debugging it, with one shared server."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import WARRENER, Terminal
+from warrener.client.sync_client import Client
+
+FLOWS = """\
+import os, sys, time, uuid
+from warrener import approve, current_run, now, shell, task, workflow
+
+class Model:
+    size = 7
+
+@task
+def step(x):
+    return x + 1
+
+@task
+def fit(x, model, rows):
+    return (model.size + len(rows)) / x
+
+@task(cache=True)
+def list_samples():
+    return ["a", "b"]
+
+@workflow
+def handles():
+    print("first")
+    now()
+    step.map([1, 2])
+    for n in range(12):
+        step(n)
+    try:
+        fit(0, Model(), [])
+    except ZeroDivisionError:
+        print("second", file=sys.stderr)
+    step(0)
+    if not os.path.exists("crashed"):
+        open("crashed", "w").close()
+        os._exit(3)
+    print("third")
+
+@workflow
+def fails():
+    return fit(0, Model(), list(range(50_000)))
+
+@workflow
+def asks():
+    current_run().state.update(answer=approve("Publish?"))
+
+@workflow
+def files():
+    try:
+        parts = shell.submit_map("tr x y < {item} > {outputs}", list_samples(), outputs="{item}.out")
+        whole = shell("cat {parts} > {outputs}", parts=parts, outputs="all.out")
+        return whole.read_text()
+    finally:
+        open("cleaned", "w").close()
+
+@workflow
+def stops(n: int):
+    breakpoint()
+    return step(n), bool(time.time()), bool(uuid.uuid4())
+"""
+
+
+@pytest.fixture(scope="module")
+def terminal() -> Iterator[Terminal]:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        Path(directory, "flows.py").write_text(FLOWS)
+        with (created := Terminal.create(Path(directory))).run_up("--slots", "4"):
+            yield created
+
+
+@pytest.fixture
+def client(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    monkeypatch.setenv("WARRENER_STATE", terminal.environment["WARRENER_STATE"])
+    with Client() as opened:
+        yield opened
+
+
+def run_with_input(terminal: Terminal, text: str, *args: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [WARRENER, *args], cwd=terminal.directory, env=terminal.environment, input=text, capture_output=True, text=True,
+        timeout=90, check=False,
+    )  # fmt: skip
+
+
+def test_run_shows_calls_and_one_log_but_no_turns(terminal: Terminal, client: Client) -> None:
+    lines = terminal.check_output("run", "flows.py:handles").splitlines()
+    printed = ["first", "second", "third"]
+    assert [line for line in lines if line.startswith("workflow")] == [f"workflow | {text}" for text in printed]
+    assert [line for line in lines if line.startswith(("now", "step-11", "step["))] == []
+    assert sum(line.startswith("step succeeded") and line.endswith(": 2/2 done") for line in lines) == 1
+    assert sum(line.endswith(": 15 ran, 0 cached, 1 failure handled.") for line in lines) == 1
+
+    run, driver = client.get_status("last", progress=True), client.get_task("last", "workflow")
+    assert (run.task_count, run.counts) == (16, {"succeeded": 15, "failed": 1})
+    assert run.progress.model_dump() == {"succeeded": 15, "total": 16, "failed": 0, "running": 0, "handled": 1}
+    assert (driver.attempt, driver.attempts) == (1, [])
+    log = terminal.run("logs", "last", "workflow")
+    assert (log.stdout, log.stderr) == ("first\nthird\n", "second\n")
+    assert [(group.name, group.size) for group in client.get_graph(run.id).groups[:2]] == [("step", 2), ("step-2", 1)]
+
+
+@pytest.mark.slow
+def test_failed_call_is_blamed_and_debugged_with_its_arguments_and_the_current_code(terminal: Terminal) -> None:
+    shown = terminal.run("run", "flows.py:fails").stdout
+    assert "\nTask fit failed: ZeroDivisionError: division by zero\n  | Traceback" in shown
+    assert "\nCalled at: flows.py:38\n" in shown
+    debugged = run_with_input(terminal, "p x, model.size, len(rows)\nq\n", "debug", "last/fit")
+    assert (debugged.returncode, "(Pdb) (0, 7, 50000)\n" in debugged.stdout) == (1, True)
+    assert "--in-process" in terminal.run("debug", "last/workflow").stderr
+    (terminal.directory / "flows.py").write_text(FLOWS.replace(") / x", ") * x"))
+    fixed = terminal.run("debug", "last")
+    (terminal.directory / "flows.py").write_text(FLOWS)
+    assert (fixed.returncode, fixed.stderr) == (0, "fit has succeeded this time. The run has not changed.\n")
+
+
+@pytest.mark.slow
+def test_question_is_shown_and_state_is_cleared_only_after_the_run(terminal: Terminal, client: Client) -> None:
+    with terminal.start_until('It asks "Publish?"', "run", "flows.py:asks") as (process, _):
+        assert "To answer: warrener tasks approve" in terminal.check_output("status", "last")
+        assert "waiting for 1 call" in client.explain_task("last", "workflow").explanation
+        assert "is using the state of asks" in terminal.run("workflows", "state", "asks", "--clear").stderr
+        terminal.check_output("tasks", "approve", "last/approve", "--reject")
+        assert ": 0 ran, 0 cached.\n" in process.communicate(timeout=60)[0]
+    assert json.loads(terminal.check_output("workflows", "state", "asks")) == {"answer": False}
+    client.clear_workflow_state("asks")
+    assert client.get_workflow_state("asks").value == {}
+
+
+@pytest.mark.slow
+def test_dry_run_goes_as_far_as_results_are_known_and_skips_finally(terminal: Terminal) -> None:
+    for name in "ab":
+        (terminal.directory / name).write_text(name)
+    assert terminal.check_output("run", "flows.py:files", "-n").endswith("it needs the result of list_samples\n")
+    assert not (terminal.directory / "cleaned").exists()
+    terminal.check_output("run", "flows.py:files")
+    (terminal.directory / "b").write_text("changed")
+    assert terminal.check_output("run", "flows.py:files", "-n").splitlines() == [
+        "tr[b]  will run: b changed",
+        "cat    will run: depends on tr[b], which will run",
+        "2 to run, 2 cached",
+        "The rest of the workflow is not known yet: flows.py:49: it reads all.out",
+    ]
+
+
+@pytest.mark.slow
+def test_breakpoint_works_in_process_and_validate_warns_of_clocks(terminal: Terminal) -> None:
+    done = run_with_input(terminal, "p n * 2\nc\n", "run", "flows.py:stops", "-p", "n=21", "--in-process")
+    assert done.stdout.endswith("(Pdb) 42\n(Pdb) Returned: (22, True, True)\n")
+    warnings = terminal.run("validate", "flows.py").stderr.splitlines()
+    assert [line.split()[1:3] for line in warnings] == [
+        ["flows.py:56:", "time.time()"],
+        ["flows.py:56:", "uuid.uuid4()"],
+    ]
+
+
+@pytest.mark.slow
+def test_error_in_a_notebook_shows_the_source_of_the_cell(terminal: Terminal) -> None:
+    cell = "from warrener import *\n@task\ndef f(x):\n    return 1 / x\n@workflow\ndef w():\n    f(0)\nw.run()"
+    script = f"import IPython; IPython.InteractiveShell.instance(colors='nocolor').run_cell({cell!r}, True)"
+    done = subprocess.run(
+        [sys.executable, "-c", script], cwd=terminal.directory, capture_output=True, text=True, timeout=90, check=True,
+        env=terminal.environment | {"IPYTHONDIR": str(terminal.directory / "ipython")},
+    )  # fmt: skip
+    assert '  |   File "<cell: f>", line 4, in f\n  |     return 1 / x\n' in done.stdout
