@@ -30,7 +30,7 @@ async def fetch_full_log_page(
         NotFoundError: If the site keeps no more of the log than the database does.
         ConflictError: If no job worker at the site responds.
     """
-    (ref, number, _), worker, row = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
+    (ref, number, *_), worker, row = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
     if gateway.read_full_log is not None:
         page = await asyncio.to_thread(gateway.read_full_log, ref, start)
     else:
