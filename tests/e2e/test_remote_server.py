@@ -69,6 +69,8 @@ def calls(unsent: str = "") -> list:
     counts = shell.map("python3 bin/count.py < {inputs} > {outputs}", names, inputs="texts/{item}.txt", **files)
     if unsent == "workflow" and not [*Path().glob("*.yaml")]:
         return []
+    if unsent == "test" and not Path("TOKEN.TXT".lower()).exists():
+        return []
     if unsent:
         measure(Path(unsent.lower()))
     return [read(names[0]), counts[1].read_text(), measure(Path("genome.bin"))]
@@ -159,6 +161,7 @@ def test_python_calls_get_the_files_that_the_code_names(warrener: Warrener, proj
     assert r"Returned: ['one two\n', '1\n', 4]" in warrener("run calls.py")
     assert (project / "results/counts/a").read_text() == "2\n"
     assert "looked for *.yaml, but its host cannot see" in warrener("run calls.py -p unsent=workflow", 1)
+    assert "looked for token.txt, but its host cannot see" in warrener("run calls.py -p unsent=test", 1)
     assert "looked for more/*.txt, but its host cannot see" in warrener("run calls.py -p unsent=MORE", 1)
     assert "No such file or directory: 'token.txt'" in warrener("run calls.py -p unsent=TOKEN.TXT", 1)
 

@@ -81,9 +81,29 @@ class FileWatcher:
         self._ignored += [path for path in (sys.prefix, sys.base_prefix) if not _get_name(workflow_dir or "", [path])]
         self._declared, self._inputs = [*map(self._shorten, declared)], {*map(self._shorten, inputs)}
         self._arguments, self._read, self._searched, self._missed = set[str](), set[str](), set[str](), set[str]()
-        self._written = set[str]()
+        self._written, self._tested = set[str](), set[str]()
         self._phase, self._started_s = "import", time.time() - _CLOCK_SLACK_S
         sys.addaudithook(self._record)
+
+    def watch_existence_tests(self, code_dir: str) -> None:
+        """Also notice when the code in a directory asks whether a file exists, for which Python has no audit event."""
+        original = os.stat
+
+        def stat_and_record(path: Any, *args: Any, **kwargs: Any) -> os.stat_result:
+            try:
+                return original(path, *args, **kwargs)
+            except FileNotFoundError:
+                frame: Any = sys._getframe(1)  # noqa: SLF001
+                while str(frame.f_globals.get("__name__")).partition(".")[0] in ("genericpath", "pathlib"):
+                    frame = frame.f_back
+                is_own = self._phase == "call" and frame.f_code.co_filename.startswith((code_dir, "<cell"))
+                if is_own and self._is_private(full := os.path.abspath(os.fsdecode(path))):
+                    _add(self._tested, full)
+                raise
+
+        os.stat = stat_and_record
+        for supported in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
+            supported.add(stat_and_record)
 
     def allow_reads(self) -> None:
         """Accept what is read until `watch_call`. These are returned files, whose digests are in the arguments."""
@@ -171,6 +191,7 @@ class FileWatcher:
             or the argument that contains that.
         """
         self._phase = ""
+        self._missed.update(path for path in self._tested if not os.path.lexists(path))  # It has created the others.
         for path in self._read:  # A library such as SQLite writes without an event.
             with suppress(OSError):
                 if not self._is_covered(self._shorten(path)) and os.stat(path).st_mtime >= self._started_s:

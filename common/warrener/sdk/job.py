@@ -125,6 +125,8 @@ class FunctionCall:
             watcher = FileWatcher(
                 request["directory"], request["site"], declared, [*json.load(file), *self._origins.values()]
             )
+        if request["is_strict"]:
+            watcher.watch_existence_tests(self._code)
         function = self._load_function()
         plain = getattr(function, "function", function)
         while hasattr(plain, "__wrapped__"):
