@@ -65,7 +65,7 @@ class RemoteFunction:
         """Build the workflow for a function. `task` holds additional task fields, such as `retries` and `timeout`."""
         if isinstance(function, str):
             fields: dict[str, Any] = {"call": {"function": function}}
-        elif isinstance(function, TaskFunction) and function.settings.get("worker"):
+        elif getattr(function, "settings", {}).get("worker"):
             fields = FieldBuilder(function.settings, {}, id).build_call_fields(function.__name__)
         else:
             raise TypeError(f"{function!r} has no worker; use @task(worker=…), or call it with warrener.Executor")

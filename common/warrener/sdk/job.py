@@ -110,7 +110,7 @@ class FunctionCall:
         )
         self._is_private = request["is_private"]
         self._started_s, self._directory = time.time() - _CLOCK_SLACK_S, os.getcwd()
-        self._location = request["function"]
+        self._location = request["task" if request["function"].startswith(PICKLED_MODULE) else "function"]
         self._origins: dict[str, str] = {}
         self.is_retryable = True
         self._returned: list[str] = []

@@ -55,7 +55,7 @@ _GATEWAY_MODULES = ("warrener_services.gateway", "warrener_plugins.provenance")
 Service = Callable[[Settings], Awaitable[None]]
 
 
-def _serve(app: str) -> Any:
+def _load_app(app: str) -> Any:
     return load_apps([f"{functions.__name__}:{app}"])[0].serve
 
 
@@ -65,13 +65,13 @@ def _list_workers(*, with_hostile: bool) -> Iterator[tuple[Service, dict[str, An
         size = {"slots": 2, "cpus": 32, "memory": 128 * 2**30}
         yield run_job_worker, {"host": f"node-{number:02}", "labels": (f"rack={rack}", "ssd"), **size}
     yield run_staging_worker, {"host": "transfer-01", "slots": 8}
-    yield _serve("warehouse"), {"host": "etl-01", "slots": 8, "build": "4f2c9e1"}
-    yield _serve("imagery"), {"host": "node-02", "slots": 4, "labels": ("rack=a1", "ssd")}
+    yield _load_app("warehouse"), {"host": "etl-01", "slots": 8, "build": "4f2c9e1"}
+    yield _load_app("imagery"), {"host": "node-02", "slots": 4, "labels": ("rack=a1", "ssd")}
     for host in ("gpu-01", "gpu-02"):
-        yield _serve("training"), {"host": host, "slots": 2, "labels": ("gpu=a100",)}
+        yield _load_app("training"), {"host": host, "slots": 2, "labels": ("gpu=a100",)}
     if with_hostile:
         text = hostile.SHORT_TEXT
-        yield _serve("hostile"), {"worker": "hostile", "host": text, "labels": (f"{text}={text}",), "build": text}
+        yield _load_app("hostile"), {"worker": "hostile", "host": text, "labels": (f"{text}={text}",), "build": text}
 
 
 def _install_programs(directory: Path) -> None:
