@@ -110,8 +110,6 @@ class Stubs:
             if keys:
                 self.by_name[name] = self._given[keys[0]]
             if "wait" not in task:
-                if keys and "call" in task:  # The stub of a worker's function gets its values like any other.
-                    task |= {"kwargs": task.pop("call").get("args", {}), "function": "stub:stub", "gets_upstream": True}
                 call["task"] = self._tasks[name] = adapt_task(task, is_stubbed=bool(keys))
             elif keys or subject in ("now", "sleep"):
                 with suppress(ValueError):  # The scheduler rejects an invalid duration.
@@ -121,10 +119,10 @@ class Stubs:
 
     def _list_keys(self, call: Mapping[str, Any], subject: str) -> list[Any]:
         """Return the keys that match a call, with the most specific first. `subject` is its function's name."""
-        group, function = call["group"] or call["name"], call["task"].get("function", "")
+        group, function = re.sub(r"\[[^\]]*\]$", "", call["name"]), call["task"].get("function", "")
         parts = re.sub(r"-\d+$", "", group).split(".")  # The first ones name the workflows that have made the call.
         names = [call["name"], group, *(".".join(parts[n:]) for n in range(len(parts)))]
-        if function or "call" in call["task"]:
+        if function:
             names += [
                 key
                 for key in self._given
