@@ -130,6 +130,7 @@ MATRIX = [
 
     *expect("viewer project", "401 401 404 404 404 200 200 200 200 200 200",
         "GET ~/workflows?wait_reason=true", "GET ~/workflows/nightly", "GET ~/deployments", "GET ~/deployments/nightly",
+        "GET ~/workflows/nightly/state",
         "GET ~/deployments/nightly/occurrences", "GET ~/datasets", "GET ~/dataset?path=nightly", "GET ~/cache",
         "GET ~/cache/entries", "GET ~/sources", "GET ~/sources/nightly/history",
         "GET ~/sources/nightly", "GET ~/triggers", "GET ~/triggers/$new_trigger", "GET ~/triggers/$new_trigger/history",
@@ -149,7 +150,7 @@ MATRIX = [
         "POST ~/sources/nightly/events", ("POST ~/sources/nightly/batches", {"events": [{"body": "{}"}]})),
     *expect("maintainer project", "401 401 404 404 404 403 403 403 403 200 200",
         ("POST ~/deployments", {"workflow": build_scheduled("$new_name")}), "POST ~/schedules/nightly/pause",
-        "POST ~/schedules/nightly/resume", "DELETE ~/deployments/$new_schedule",
+        "POST ~/schedules/nightly/resume", "DELETE ~/deployments/$new_schedule", "DELETE ~/workflows/nightly/state",
         "POST ~/schedule-labels/rare/pause", "POST ~/schedule-labels/rare/resume",
         ("POST ~/retractions", {"dataset": "$new_dataset"}), ("POST ~/cache/invalidations", {"workflow": "gate"}),
         ("POST ~/cleanups", {"dry_run": True}),

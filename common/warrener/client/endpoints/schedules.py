@@ -65,7 +65,6 @@ class ScheduleApi(UploadApi):
         """Empty the state of a Python workflow, and return what it was.
 
         Raises:
-            NotFoundError: If no run of the workflow has used a state.
             ConflictError: If a run is using it.
         """
         path = build_path("workflows", workflow, "state")

@@ -10,7 +10,7 @@ from fastapi import Path, Query
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
 from warrener.api.workflows import StartRunRequest, WorkflowDetailView, WorkflowPage, WorkflowStateView
-from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.errors import ConflictError
 from warrener.core.field_types import SanitizeForStorage
 from warrener.db.base import Transaction
 from warrener_services.gateway import workflows
@@ -81,7 +81,7 @@ async def clear_workflow_state(name: _NameParam, project: ProjectDep, gateway: G
 
     def clear(tx: Transaction) -> WorkflowStateView:
         if (row := tx.drivers.get_state(project, name)) is None:
-            raise NotFoundError(f"no run of a workflow {name} has used a state")
+            return WorkflowStateView(workflow=name)
         holder = tx.runs.load([row.holder]).get(row.holder)
         if (holder is not None and not holder.is_finished) or not tx.drivers.clear_state(row):
             raise ConflictError(f"run {row.holder} is using the state of {name}; wait for it to end, or cancel it")
