@@ -1,7 +1,6 @@
 """A user's script that does what programs and libraries do with an executor. Its argument is the target."""
 
 import asyncio
-import importlib.util
 import os
 import sys
 from concurrent.futures import as_completed
@@ -35,6 +34,7 @@ async def await_power(pool: Executor) -> object:
 
 def main(target: str) -> None:
     import helper  # type: ignore[import-not-found]
+    from dask.delayed import delayed
     from scipy.integrate import quad_vec
 
     with Executor(2, target=target, cpus=1) as pool:
@@ -48,9 +48,7 @@ def main(target: str) -> None:
         assert x == 10
         assert round(quad_vec(lambda t: t * t, 0, 3, workers=pool.map)[0], 6) == 9
         assert pool._max_workers == 2
-        if importlib.util.find_spec("dask"):
-            delayed = importlib.import_module("dask").delayed
-            assert delayed(sum)([delayed(helper.triple)(n) for n in range(3)]).compute(scheduler=pool) == 9
+        assert delayed(sum)([delayed(helper.triple)(n) for n in range(3)]).compute(scheduler=pool) == 9
 
         large = os.urandom(2_000_000)
         expected = {

@@ -527,7 +527,7 @@ class Driver:
         if call.kind == "task" and request.options.get("worker") and self._has_workers:
             fields = builder.build_call_fields(request.subject.__name__)
             fields["call"]["fingerprint"] = call.fields["fingerprint"]
-            call.fields = drop_empty({"description": describe(request.subject), "cache": False, **fields})
+            call.fields = drop_empty({"description": describe(request.subject), **fields, "cache": False})
             call.arguments["nodes"].pop(FUNCTION_ARGUMENT, None)
             return
         fields = builder.build_job_fields(self._software)

@@ -147,10 +147,10 @@ class TaskOptions(TypedDict, total=False):
 WORKER_OPTIONS = ("worker", "isolate", "once")
 """The options that apply only to the functions of a long-running worker."""
 COMMON_OPTIONS = (
-    "name", "needs", "retries", "on_lost", "timeout", "cache", "priority", "task_class", "deadline", "limits",
-    "max_parallel", "awaits", "produces",
+    "name", "needs", "retries", "on_lost", "timeout", "priority", "task_class", "deadline", "limits", "max_parallel",
+    "awaits", "produces",
 )  # fmt: skip
-"""Those that apply to such functions and to jobs. The rest apply only to jobs."""
+"""Those that also apply to jobs. The rest apply only to jobs, also `cache`: a worker may have older code."""
 
 
 class WorkflowOptions(TypedDict, total=False):
