@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -282,3 +283,16 @@ def test_commands_work_in_a_project_that_was_moved(project: Path, monkeypatch: p
         assert "run on this machine" in banner
         assert "succeeded" in terminal.check_output("runs")
         assert terminal.run("admin", "health").returncode == 0
+
+
+@pytest.mark.slow
+def test_server_stays_for_the_linked_run_that_a_rerun_starts(project: Path) -> None:
+    (project / "flow.py").write_text(
+        "from warrener import shell, workflow\n@workflow\ndef flow():\n    shell('cd \"$PROJECT\"; ls fixed')\n"
+    )
+    terminal = Terminal(project, dict(os.environ))
+    run = terminal.run("run", "flow.py")
+    (project / "fixed").touch()
+    terminal.check_output("rerun", (run.stdout + run.stderr).partition("Started run ")[2][:16])
+    wait_until_sync(lambda: read_record(project / ".warrener") is None, timeout_s=100)
+    assert json.loads(terminal.check_output("status", "last", "--json"))["state"] == "succeeded"

@@ -282,6 +282,11 @@ class RunQueries(BaseQueries):
         )
         return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
 
+    def list_unfinished_linked(self, ids: Collection[RunId]) -> list[RunId]:
+        """Return the unfinished linked runs that continue these runs."""
+        query = select(runs.c.id).where(runs.c.finished_at.is_(None), self._is_in(runs.c.continues, ids))
+        return [*self._connection.scalars(query)]
+
     def is_any_active(self, ids: Collection[RunId] | None = None) -> bool:
         """Return whether any of these runs, or any run or backfill at all, still needs a scheduler.
 
