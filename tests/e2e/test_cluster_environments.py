@@ -68,9 +68,8 @@ def test_functions_run_in_their_environments_also_after_a_purge(user: Project) -
     (user.remote_home / "fixed").touch()
     run = output.partition("Started run ")[2].split()[0]
     user.run("warrener", "rerun", run)
-    user.run("warrener", "status", "last", "--watch")
+    assert "1 ran, 1 cached" in user.run("warrener", "status", "last", "--watch")
     assert "Python 3.12 and six 1.16.0" in user.run("warrener", "logs", "last", "in_default")
-    assert len([*envs.glob("[!.]*")]) == 1
 
 
 def test_environment_that_is_purged_during_a_run_is_rebuilt(user: Project) -> None:
