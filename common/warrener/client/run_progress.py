@@ -134,7 +134,7 @@ def _combine_calls(name: str, calls: Sequence[TaskView], *, has_ended: bool) -> 
     state = next((call.state for call in calls if call.state is not TaskState.SUCCEEDED), TaskState.SUCCEEDED)
     finished_at = max((call.finished_at for call in calls if call.finished_at), default=None)
     fields = {"state": state, "finished_at": finished_at} if has_ended else {"state": TaskState.DEFERRED}
-    blank = dict.fromkeys(("finished_at", "message", "wait_type", "cache_miss"))
+    blank = dict.fromkeys(("finished_at", "wait_type", "cache_miss")) | {"message": format_map_progress(items)}
     return calls[0].model_copy(update={**blank, **fields, "name": name, "items": items})
 
 
