@@ -159,7 +159,7 @@ def test_client_on_another_host_downloads_the_result(
     (stored,) = (path for path in list_stored_contents() if path.read_bytes() == b"hi")
     stored.chmod(0o644)
     stored.write_text("forged")
-    with pytest.raises(ValueError, match="a part of the result"):
+    with pytest.raises(ValueError, match="a stored value is gone"):
         load_run_result(client, handle.id)
 
 

@@ -28,6 +28,7 @@ DOC_EXAMPLES = re.findall(
     re.MULTILINE | re.DOTALL,
 )
 CHAIN = DOC_EXAMPLES[0]
+PRINTED = "[22, 11, 34, 17, 52, 26, 13, 40, 20, 10, 5, 16, 8, 4, 2, 1]\n"
 
 
 @pytest.fixture(scope="module")
@@ -65,12 +66,12 @@ def run_as_deployed(client: Client, workflow: Any, params: dict[str, Any]) -> An
     return load_run_result(client, run.id)
 
 
-def test_script_runs_three_functions_without_a_server(tmp_path: Path) -> None:
+def test_script_runs_a_workflow_without_a_server(tmp_path: Path) -> None:
     assert len([line for line in CHAIN.splitlines() if line]) <= 15
     terminal = Terminal.create(tmp_path)
     del terminal.environment["WARRENER_STATE"]
     done = run_script(terminal, CHAIN)
-    assert (done.returncode, done.stdout) == (0, "The total is 285.\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, PRINTED), done.stderr
 
 
 @pytest.mark.slow
@@ -140,7 +141,7 @@ def test_notebook_cell_can_define_and_run_a_workflow(project: Terminal) -> None:
     script = (
         f"from IPython.core.interactiveshell import InteractiveShell\nInteractiveShell.instance().run_cell({cell!r})"
     )
-    assert run_script(project, script).stdout == "The total is 285.\n"
+    assert run_script(project, script).stdout == PRINTED
 
 
 ETL = """\

@@ -64,7 +64,9 @@ class PythonRun:
         self.report(self.claim_turn(), turn)
 
     def finish_call(self, name: str, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **report: Any) -> None:
-        self.harness.deliver(self.harness.worker.report(self.in_flight[name], outcome, **report))
+        worker, dispatch = self.harness.worker, self.in_flight[name]
+        proof = dispatch if dispatch.token else self.harness.grant(worker, dispatch)
+        self.harness.deliver(worker.report(proof, outcome, **report))
         self.harness.advance_and_settle()
 
     def cancel(self) -> None:
