@@ -246,8 +246,9 @@ def test_history_is_deleted_when_the_function_ends(run: PythonRun, turn: dict[st
     run.take_turn(new_call("a"), new_call("b"))
     run.finish_call("a")
     assert len(run.list_stored_entries()) == 2
+    late = run.harness.worker.report(run.harness.grant(run.harness.worker, run.in_flight["b"]))
     run.take_turn(**turn)
-    run.harness.finish_attempts(run.id)
+    run.harness.deliver(late)
     run.harness.advance_and_settle(seconds=10)
     run.harness.archive(run.id)
     assert run.list_stored_entries() == []
