@@ -169,6 +169,18 @@ def test_unknown_stub_of_a_python_workflow_is_an_error(run_workflow, project):
         run_workflow(f"{project}/flows.py:single", stubs={"fetsh": None, "fetch": None})
 
 
+def test_files_of_stubs_do_not_stay_in_the_project(run_workflow, tmp_path):
+    (tmp_path / "reads.py").write_text(
+        "from warrener import shell, workflow\n"
+        "@workflow\n"
+        "def flow(): return [path.read_text() for path in shell('fetch', outputs=['old.txt', 'new.txt'])]"
+    )
+    (tmp_path / "old.txt").write_text("real")
+    run = run_workflow(tmp_path / "reads.py", stubs={"fetch": Files({"*.txt": "stub"})})
+    assert run.result == ["stub", "stub"]
+    assert {path.name: path.read_text() for path in tmp_path.glob("*.txt")} == {"old.txt": "real"}
+
+
 def test_file_pipeline_leaves_the_project_and_the_process_as_they_were(run_workflow, project, monkeypatch, capsys):
     monkeypatch.chdir(project)
     monkeypatch.setenv("WARRENER_STATE", str(project / ".warrener"))

@@ -154,12 +154,12 @@ def daily_sales(day: date) -> None:
     load(day)
 
 
-async def check_types() -> None:
+def check_types() -> None:
     assert_type(add(1), int)
     assert_type(add.options(retries=1, needs=[add.submit(1)])(1, b=2), int)
     assert_type(add.map(range(3), b=2), list[int])
     assert_type(add_two.run(n=1), int)
-    await count_to(3)
+    assert_type(count_to(3), list[int])
     add("one")  # type: ignore[arg-type]
     add(1, c=2)  # type: ignore[call-arg]
     count_to("three")  # type: ignore[arg-type]

@@ -110,6 +110,7 @@ def run_engine(state: Path, roots: Sequence[Path], stubs: Stubs) -> Iterator[tup
             if not stop.done():
                 stop.set_result(None)
             thread.join()
+            stubs.files.restore()
             shutil.rmtree(socket_dir, ignore_errors=True)
             if ended.done():
                 ended.result()

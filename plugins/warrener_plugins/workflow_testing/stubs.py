@@ -45,6 +45,7 @@ from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
 from warrener_plugins.workflow_testing.definitions import adapt_task, convert_to_call, iter_workflows
 from warrener_plugins.workflow_testing.models import Command, Files
+from warrener_plugins.workflow_testing.stub_files import StubFiles
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 from warrener_services.job_submission.executor import JobExecutor
@@ -76,6 +77,7 @@ class Stubs:
         errors: The exception of the latest call that raised one, by run ID and task name.
         waits: The calls of `now`, `sleep`, `approve` and so on that `StubCallExecutor` answers, by task name.
         saved_state: The encoded state that a workflow function has left, if it has used any.
+        files: The files that stubs have written.
         test_failure: The first failed assertion in a stub. It fails the test, whatever the workflow makes of it.
 
     Raises:
@@ -94,6 +96,7 @@ class Stubs:
         self.waits: dict[str, _Wait] = {}
         self.test_failure: BaseException | None = None
         self.saved_state: Json = None
+        self.files = StubFiles()
         self.is_python, self._skipped_s, self.by_name = has_driver(definition), 0.0, dict[str, Any]()
         self._known = {*function_names, "now", "approve", "wait", "state"} if self.is_python else {*self._tasks}
         """The keys that are not misspelled, even if the run has had no use for them."""
@@ -276,6 +279,8 @@ class StubbingJobExecutor(JobExecutor):
         found = await run_in_thread(lambda: InputResolver(spec, upstream, reader, upload).resolve(missing_ok=True))
         call = self._call_command_stub if spec.function is None else self._call_function_stub
         output = await call(assignment, spec, await self._check_out(dispatch, found.entries), directory)
+        if spec.directory is not None:
+            await run_in_thread(self._stubs.files.add, directory, Path(spec.directory))
         await self._files.collect(assignment, empty, lambda _: None)
         return output
 
