@@ -15,7 +15,7 @@ from warrener import Client, TaskFailedError
 pytestmark = pytest.mark.slow
 
 FLOWS = """
-import ctypes, itertools, os, sqlite3, sys, threading, time
+import ctypes, glob, itertools, os, sqlite3, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from warrener import File, approve, shell, sleep, task, wait_for, workflow
@@ -86,6 +86,37 @@ def endless():
 def sleeps():
     note(os.getpid())
     sleep("1d")
+
+@task
+def list_files(directory):
+    return sorted(os.listdir(directory))
+
+@workflow
+def _get(settings):
+    return settings["n"]
+
+@workflow
+def overwrites():
+    seen, settings, futures = [], {}, []
+    for settings["n"] in (3, 1):
+        futures.append(_get.submit(settings))
+        futures.append(shell.options(needs=futures[-1], env=settings).submit("echo $n > $WARRENER_OUTPUT"))
+    for n in (3, 1, 2):
+        directory = shell("rm -rf d; mkdir d; cd d; touch $(seq {n})", n=n, outputs="d")
+        seen.append(list_files(directory) if n == 1 else sorted(os.listdir("d")))
+        parts = shell("mkdir -p p{n}; echo {n} > p{n}/new.txt", n=n, outputs="p{n}/*.txt")
+        seen += [shell("cat {inputs} > all", inputs=parts, outputs="all").read_text(), glob.glob(f"p{n}/new*")]
+    _, older = shell("echo 1 | tee a b", outputs=["a", "b"])
+    both, newer = shell("echo 2 | tee a c", outputs=["a", "c"])
+    seen += [newer.read_text(), older.read_text(), both.read_text()]
+    shell("rm a; echo 3 > undeclared")
+    seen += [both.exists(), os.path.exists("undeclared"), get_error(newer.write_text, "")]
+    seen += [future.result() for future in futures]
+    note(seen)
+    if not Path("killed").exists():
+        Path("killed").touch()
+        os.kill(os.getpid(), 9)
+    return seen
 """
 
 
@@ -151,3 +182,15 @@ def test_long_sleep_holds_no_process(client: Client, flows: Path) -> None:
     wait_until_sync(lambda: not Path(f"/proc/{pid}").exists(), timeout_s=50)
     assert run.status().finished_at is None
     run.cancel()
+
+
+def test_function_sees_files_and_arguments_as_they_are_at_each_line_also_in_a_replay(
+    client: Client, flows: Path
+) -> None:
+    (left_over := flows.parent / "p1" / "old.txt").parent.mkdir()
+    left_over.write_text("from elsewhere")
+    assert client.submit(f"{flows}:overwrites").result(timeout=100) == [
+        ["1", "2", "3"], "3\n", ["p3/new.txt"], ["1"], "1\n", ["p1/new.txt"], ["1", "2"], "2\n", ["p2/new.txt"],
+        "2\n", "1\n", "2\n", False, True, "RuntimeError", 3, 3, 1, 1,
+    ]  # fmt: skip
+    assert (len(read_notes(flows)), left_over.read_text()) == (1, "from elsewhere")

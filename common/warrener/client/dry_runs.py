@@ -118,7 +118,7 @@ class _SimulatedRun(Driver):
     def fetch(self, node: Any, source: Source) -> None:  # noqa: ARG002
         self.abort(f"it needs the result of {self._names[source[0]]}, which is cached but large")
 
-    def deliver(self, sources: Sequence[Source]) -> None:
+    def deliver(self, sources: Sequence[Source], paths: Sequence[str], outputs: Sequence[str]) -> None:
         """Leave the files as they are."""
 
     def set_replaying(self, *, is_replaying: bool) -> None:

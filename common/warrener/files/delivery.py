@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
-from itertools import takewhile
+from itertools import filterfalse, takewhile
 from pathlib import Path
 
 from warrener.core import system
@@ -75,14 +75,16 @@ class Delivery:
         self._descriptors.close()
 
     def place(
-        self, entries: Iterable[Entry], run: Publication | None = None, *, is_stale: Callable[[str], bool] | None = None
-    ) -> None:
+        self, entries: Iterable[Entry], run: Publication | None = None, *,
+        is_stale: Callable[[str], bool] | None = None, keeps_changes: bool = False,
+    ) -> None:  # fmt: skip
         """Give each path its entry's content and mode. One that already has them is left alone, and needs no content.
 
         Args:
             entries: The files, directories and links.
             run: The run that publishes them, if they also replace its earlier results.
             is_stale: Says which paths of earlier deliveries to remove, unless they were published.
+            keeps_changes: Whether to leave the files alone that someone else has written.
 
         Raises:
             ContentNeededError: If the store lacks a content. No file has been replaced then.
@@ -99,6 +101,9 @@ class Delivery:
         plan = self._record.plan(entries, run, lambda name: self._inspect(name, is_hashed=False) is not None)
         if is_stale is not None:
             plan = plan._replace(stale=[*filter(is_stale, self._record.list_unpublished())])
+        if keeps_changes:
+            kept = [entry for entry in plan.entries if not self._is_foreign(entry.path)]
+            plan = plan._replace(entries=kept, stale=[*filterfalse(self._is_foreign, plan.stale)])
         self.superseded, changes = plan.superseded, list[Entry]()
         for entry in plan.entries:
             self._check_allowed(entry)
@@ -117,6 +122,10 @@ class Delivery:
         self._set_directory_modes(plan.entries)
         self._record.finish(plan)
         self._save()
+
+    def _is_foreign(self, name: str) -> bool:
+        found = self._inspect(name)
+        return found is not None and found.kind != "directory" and not self._record.has_written(found)
 
     def _check_allowed(self, entry: Entry) -> None:
         parent, _, name = entry.path.rpartition("/")

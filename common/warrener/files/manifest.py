@@ -271,6 +271,10 @@ class FileView:
         """Return whether a task has written or removed a path, or replaced a directory that contains it."""
         return any(_is_replaced(path, manifest) or _is_removed(path, manifest) for _, manifest in self._layers)
 
+    def is_left_over(self, path: str, outputs: PathPatterns) -> bool:
+        """Return whether the tasks would not have left a path, because they have removed it or own its form."""
+        return (path in outputs or self.is_replaced(path)) and not self.select(path) and not self.find_project_dir(path)
+
     @cached_property
     def project_dirs(self) -> set[str]:
         """The output directories that tasks have written in the workflow's directory."""

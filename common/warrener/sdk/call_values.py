@@ -12,7 +12,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -40,8 +39,8 @@ class ValueHost(Protocol):
     def fetch(self, node: Any, source: Source) -> None:
         """Put the stored values to which an encoded value refers into the directory of the fetched values."""
 
-    def deliver(self, sources: Sequence[Source]) -> None:
-        """Copy the outputs of some tasks into the current directory."""
+    def deliver(self, sources: Sequence[Source], paths: Sequence[str], outputs: Sequence[str]) -> None:
+        """Make some paths of the current directory what these tasks have left there. They have declared `outputs`."""
 
 
 class OutputIndex(Generic[T]):
@@ -51,7 +50,7 @@ class OutputIndex(Generic[T]):
         self._writers, self._below = dict[str, list[T]](), dict[str, list[T]]()
 
     def add(self, call: T, paths: Iterable[str]) -> None:
-        for path in {os.path.dirname(path.partition("*")[0]) if "*" in path else _normalize(path) for path in paths}:
+        for path in {os.path.dirname(path.partition("*")[0]) if "*" in path else to_relative(path) for path in paths}:
             self._writers.setdefault(path, []).append(call)
             for parent in _iter_parents(path):
                 self._below.setdefault(parent, []).append(call)
@@ -59,10 +58,10 @@ class OutputIndex(Generic[T]):
     def find(self, paths: Iterable[str], patterns: Iterable[str], *, with_undeclared: bool = False) -> list[T]:
         """Return the writers of `paths`, of their directories, and of what matches `patterns` or is below them."""
         found = [*self._writers.get("", ())] if with_undeclared else []
-        for path in map(_normalize, paths if self._writers else ()):
+        for path in map(to_relative, paths if self._writers else ()):
             for name in (path, *_iter_parents(path)):
                 found += self._writers.get(name, ()) if name else ()
-        for pattern in map(_normalize, patterns if self._writers else ()):
+        for pattern in map(to_relative, patterns if self._writers else ()):
             found += self._below.get(pattern, ())
             for names in (self._writers, self._below) if "*" in pattern else ():
                 found += (
@@ -71,7 +70,8 @@ class OutputIndex(Generic[T]):
         return [*dict.fromkeys(found)]
 
 
-def _normalize(path: str) -> str:
+def to_relative(path: str) -> str:
+    """Return the normal form of a path, which is relative if it is in the current directory."""
     return os.path.normpath(path).removeprefix(f"{os.getcwd()}/") if path else ""
 
 
@@ -125,7 +125,6 @@ class CallValues:
         self._fetched = ValueStore(fetched_dir)
         self._shared: dict[str, tuple[object, dict[str, Any]] | None] = {}
         """The paths in the project that tasks have returned, each with its version and its form as an argument."""
-        self._delivered, self._lock = set[Source](), threading.RLock()
         self.provide_path: Callable[[str], None] = lambda _: None
         owner = self
 
@@ -136,6 +135,9 @@ class CallValues:
 
             def __reduce__(self) -> Any:
                 return Path, (str(self),)
+
+            def __deepcopy__(self, _: object) -> Any:
+                return self
 
         OutputPath.__module__, OutputPath.__name__ = "pathlib", type(Path()).__name__
         self.create_path: Callable[[str], Path] = OutputPath
@@ -309,20 +311,6 @@ class CallValues:
                 f"the state has {size_bytes:,} bytes (limit: {MAX_STATE_BYTES:,}); keep a path in it instead"
             )
         return node
-
-    # ── The outputs of commands ──
-
-    def deliver(self, sources: Sequence[Source], unless_present: str = "") -> None:
-        """Copy the outputs of some tasks to the current directory, once, unless that has the path `unless_present`."""
-        with self._lock:
-            new = [source for source in sources if source not in self._delivered]
-            self._delivered.update(new)
-            if new and not (unless_present and os.path.lexists(unless_present)):
-                self._host.deliver(new)
-
-    def refresh(self, calls: Iterable[tuple[Source, Any]]) -> None:
-        """Deliver those of some tasks' declared outputs that have an older version in the current directory."""
-        self.deliver([source for source, outputs in calls if any(map(os.path.lexists, iter_leaves(outputs)))])
 
 
 def _replace_tags(node: Any, replace: Callable[[dict[str, Any]], Any]) -> Any:

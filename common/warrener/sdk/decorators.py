@@ -76,7 +76,7 @@ class DecoratedFunction(Generic[P, R_co]):
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Future[R_co]:
         """Start a call, and return its future without waiting. Outside a workflow, the call is made at once."""
-        return get_runner().submit(self._build_request(args, kwargs))
+        return get_runner().submit(self._build_request(*self._copy((args, kwargs))))
 
     def map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> list[R]:
         """Make one call for each item, in parallel, and wait for all of them.
@@ -91,12 +91,17 @@ class DecoratedFunction(Generic[P, R_co]):
         Raises:
             Exception: That of the first item that has failed, once all items have ended.
         """
-        return get_runner().gather(cast("Any", self).submit_map(items, **kwargs))
+        return get_runner().gather(cast("Any", self)._submit_map(items, kwargs))  # noqa: SLF001
 
     def submit_map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> FutureList[R]:
         """Start the calls of `map`, and return a list of futures. A call starts as soon as its own item is ready."""
-        futures: FutureList[R] = cast("Any", self)._submit_map(items, kwargs)  # noqa: SLF001
+        this: Any = self
+        futures: FutureList[R] = this._submit_map(*this._copy((_list_items(items), kwargs)))  # noqa: SLF001
         return futures
+
+    def _copy(self, arguments: T) -> T:
+        """Protect arguments from what the caller does next. Those of a task are encoded at once, and need no copy."""
+        return arguments
 
     def _submit_map(self, items: Iterable[Any], kwargs: dict[str, Any]) -> list[Future[Any]]:
         import inspect
@@ -167,6 +172,10 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
+
+    def _copy(self, arguments: T) -> T:
+        copy: T = import_module("copy").deepcopy(arguments)
+        return copy
 
     def options(
         self,

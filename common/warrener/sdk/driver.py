@@ -21,6 +21,7 @@ from __future__ import annotations
 import hashlib
 import inspect
 import json
+import os
 import re
 import sys
 import threading
@@ -28,13 +29,15 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
+from copy import deepcopy
 from datetime import datetime, timezone
 from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
-from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost
+from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.exceptions import build_exception
+from warrener.sdk.file_access import is_declared
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
 from warrener.sdk.job import FUNCTION_ARGUMENT
 from warrener.sdk.task_fields import (
@@ -207,7 +210,9 @@ class Driver:
         self._unrecorded, self._to_cancel = dict[Call, None](), dict[Call, None]()
         self._ended, self._held = deque[Call](), 0
         self._name_counts, self._signature_counts = {DRIVER_TASK: 1}, Counter[str]()
-        self._outputs = OutputIndex[Call]()
+        self._outputs, self._delivery_lock = OutputIndex[Call](), threading.RLock()
+        self._delivered: dict[str, list[Call]] = {}
+        """The paths that have been copied to the function's directory, each with the calls that had written it."""
         self._main = self._current = _Coroutine(None)
         self._main.thread = threading.current_thread()
         self._runnable, self._coroutine_count = deque[_Coroutine](), 1
@@ -264,6 +269,17 @@ class Driver:
     def find_outputs(self, pattern: str) -> list[Call]:
         """Return the calls that declare an output at or below a path."""
         return self._outputs.find([pattern], [pattern])
+
+    def prepare_access(self, path: str, *, is_write: bool) -> None:
+        """Provide a path or a pattern that the function is about to use. It must not change a command's output."""
+        path = to_relative(path)
+        for call in self._list_writers(path) if is_write else ():
+            if call.kind == "shell" and is_declared(path, _list_outputs([call])):
+                raise RuntimeError(
+                    f"the workflow function cannot change {path}, because later calls get it as {call.name} has "
+                    "written it; use another path, or a task that has this one in its outputs"
+                )
+        self._provide_path(path)
 
     # ── The workflow function's side ────────────────────────────────────────────────────────────────────────
 
@@ -341,8 +357,9 @@ class Driver:
         me.awaited_files += (call for call in seen if call.source)
         for call in (call for call in calls[-1:] if call.fields.keys() != {"wait"}):  # The graph omits the clock.
             me.last = call.coroutine.last if call.coroutine else me.last if call.n is None else call
-        if not self.is_replaying:
-            self._values.refresh([(call.source, call.outputs) for call in seen if call.source and call.outputs])
+        # An older version could be mistaken for the new one. A replay finds the latest, unless it has gone back itself.
+        is_outdated = self._delivered.__contains__ if self.is_replaying else os.path.lexists
+        self._deliver(_list_outputs(call for call in seen if any(map(is_outdated, _list_outputs([call])))))
 
     def get_value(self, call: Call) -> Any:
         """Return the value of a call that has no exception."""
@@ -384,9 +401,25 @@ class Driver:
             self._to_cancel[call] = None
 
     def _provide_path(self, path: str) -> None:
-        """Make sure that the function can read a path that a command has written."""
-        calls = [call for call in self._outputs.find([path], [path]) if call.seen_by and call.source]
-        self._values.deliver([call.source for call in calls if call.source], path if self.is_replaying else "")
+        """Make sure that the function can read a path that a command has written, and that command's other outputs."""
+        if (path := to_relative(path)) != "." and not path.startswith("/"):
+            outputs = {*_list_outputs(call for call in self.find_outputs(path) if call.seen_by)}
+            self._deliver(outputs if is_declared(path, outputs) else {path, *outputs})
+
+    def _list_writers(self, path: str) -> list[Call]:
+        """Return the calls that may have written a path, as far as the function has waited for them."""
+        return [
+            call for call in self._outputs.find([path], [path], with_undeclared=True) if call.seen_by and call.source
+        ]
+
+    def _deliver(self, paths: Iterable[str]) -> None:
+        """Copy some paths to the function's directory, unless no call has written them since the last time."""
+        with self._delivery_lock:
+            found = {path: self._list_writers(path) for path in {*paths}}
+            if new := {path: calls for path, calls in found.items() if calls != self._delivered.get(path, [])}:
+                writers = sorted({call for calls in new.values() for call in calls}, key=lambda call: call.number)
+                self._host.deliver([call.source for call in writers if call.source], [*new], _list_patterns(writers))
+                self._delivered |= new
 
     def _must_restore(self, call: Call) -> bool:
         return call.end is not None and bool(call.end.get("is_cached")) and not self.is_replaying
@@ -461,7 +494,10 @@ class Driver:
         call.summary = f"{subject}({self._values.describe(call.arguments)})"[:200]
         earlier = call.owner.awaited + sum(map(_fingerprint, call.after))
         identity = [call.kind, subject, self._values.identify(call.arguments), earlier]
-        call.builder = FieldBuilder(options, map_leaves(dict(values), lambda value: value), self._resolve)
+        if call.needs:  # Its placeholders are filled in later.
+            used = {name: one for name, one in values.items() if call.kind == "shell" or f"{{{name}" in repr(options)}
+            options, values = deepcopy((options, used))
+        call.builder = FieldBuilder(options, values, self._resolve)
         call.request = request._replace(options=options, args=(), kwargs={})  # type: ignore[arg-type]
         with suppress(_NotReadyError):
             self._register_outputs(call)
@@ -741,6 +777,8 @@ class Driver:
             problem = f"the call has {size_bytes:,} bytes (limit: {MAX_CALL_BYTES:,}); pass a path or a pattern instead"
             return described | {"problem": problem}
         sources = [one for need in call.sources for one in (need.coroutine.awaited_files if need.coroutine else [need])]
+        if patterns := _list_patterns(sources)[:_MAX_EDGES] if task.keys() & {"shell", "function"} else ():
+            task["upstream_outputs"] = patterns
         shown = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
         return described | {
             "task": task,
@@ -767,6 +805,15 @@ def _fingerprint(call: Call) -> int:
     state = call.end.get("output") if call.end and call.fields.get("wait", {}).get("state") else None
     text = json.dumps([call.signature, call.coroutine and call.coroutine.awaited, state], sort_keys=True)
     return int(hashlib.sha256(text.encode()).hexdigest()[:24], 16)
+
+
+def _list_outputs(calls: Iterable[Call]) -> list[str]:
+    return [to_relative(path) for call in calls for path in iter_leaves(call.outputs)]
+
+
+def _list_patterns(calls: Iterable[Call]) -> list[str]:
+    """Return the outputs of commands that have a `*`. What earlier runs have left in such a form does not count."""
+    return sorted({path for path in _list_outputs(call for call in calls if call.kind == "shell") if "*" in path})
 
 
 def _has_ended(call: Call) -> bool:

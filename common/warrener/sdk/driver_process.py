@@ -80,8 +80,11 @@ class DriverProcess:
         self._environment = EnvironmentSnapshot()
         # The function gets the same random numbers when it is replayed.
         random.seed(self._run_id)
-        if (numpy_random := sys.modules.get("numpy.random")) is not None:
-            numpy_random.seed(random.getrandbits(32))
+        if (numpy := sys.modules.get("numpy")) is not None:
+            numpy.random.seed(random.getrandbits(32))
+        self._watcher.on_use = self._driver.prepare_access
+        if not self._request["is_strict"]:
+            self._watcher.watch_existence_tests(self._request["code"])
         PROCESS_RUNNER.append(self._driver)
         end, error = self._driver.run(workflow, bind_positional(workflow.function, code, kwargs), kwargs)
         if error is not None:
@@ -123,8 +126,8 @@ class DriverProcess:
     def fetch(self, node: Any, source: Source) -> None:
         self._exchange({"fetch": node, "sources": [source]})
 
-    def deliver(self, sources: Sequence[Source]) -> None:
-        self._exchange({"deliver": True, "sources": sources})
+    def deliver(self, sources: Sequence[Source], paths: Sequence[str], outputs: Sequence[str]) -> None:
+        self._exchange({"deliver": paths, "outputs": outputs, "sources": sources, "is_replaying": self._is_muted})
 
     def locate_caller(self) -> str:
         frame: FrameType | None = sys._getframe()  # noqa: SLF001

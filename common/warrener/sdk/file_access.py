@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import stat
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any
@@ -24,6 +25,7 @@ _MAX_REPORT_BYTES = 8_000
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
 _GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
 _EVENTS = frozenset({"open", "os.rename", "sqlite3.connect", *_GLOB_EVENTS, *_LISTING_EVENTS})
+_COMPLEX_GLOB_PATTERN = re.compile(r"[^/]*(?:\*\*|[?[]).*")
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info", "__pycache__")
 
 
@@ -63,7 +65,7 @@ def is_declared(name: str, patterns: Iterable[str]) -> bool:
 
 
 class FileWatcher:
-    """Records which paths a function uses. It never interferes with the function.
+    """Records which paths a function uses.
 
     Paths are relative if they are in the workflow's directory or in the private one. A listing counts as a pattern.
 
@@ -72,6 +74,9 @@ class FileWatcher:
         own_dir: The site's directory, whose files belong to Warrener.
         declared: The task's `inputs` and `outputs`.
         inputs: All paths that count as its inputs.
+
+    Attributes:
+        on_use: Is called with a path or a pattern and `is_write` before the function uses it, even after `finish`.
     """
 
     def __init__(self, workflow_dir: str | None, own_dir: str, declared: Sequence[str], inputs: Sequence[str]) -> None:
@@ -83,6 +88,7 @@ class FileWatcher:
         self._arguments, self._read, self._searched, self._missed = set[str](), set[str](), set[str](), set[str]()
         self._written, self._tested = set[str](), set[str]()
         self._phase, self._started_s = "import", time.time() - _CLOCK_SLACK_S
+        self.on_use: Callable[..., None] | None = None
         sys.addaudithook(self._record)
 
     def watch_existence_tests(self, code_dir: str) -> None:
@@ -90,6 +96,8 @@ class FileWatcher:
         original = os.stat
 
         def stat_and_record(path: Any, *args: Any, **kwargs: Any) -> os.stat_result:
+            if self.on_use and isinstance(path, (str, os.PathLike)) and kwargs.get("dir_fd") is None:
+                self.on_use(os.fsdecode(path), is_write=False)
             try:
                 return original(path, *args, **kwargs)
             except FileNotFoundError:
@@ -120,7 +128,7 @@ class FileWatcher:
                 self._read.update([path] if os.path.exists(path) else ())
 
     def _record(self, event: str, args: tuple[Any, ...]) -> None:
-        if event not in _EVENTS or not self._phase:
+        if event not in _EVENTS or not (self._phase or self.on_use):
             return
         with suppress(TypeError, ValueError, OSError):  # The argument may be a file descriptor, for example.
             path = os.fsdecode(args[0] or ".")
@@ -140,6 +148,8 @@ class FileWatcher:
 
     def _record_file(self, name: str, flags: int) -> None:
         path = os.path.abspath(name)
+        if self.on_use:
+            self.on_use(path, is_write=bool(flags & (os.O_WRONLY | os.O_RDWR)))
         is_read = not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL) and path not in self._written
         if self._phase == "decode":
             self._inputs.add(self._shorten(path))
@@ -154,6 +164,8 @@ class FileWatcher:
 
     def _record_search(self, name: str) -> None:
         pattern = os.path.abspath(name)
+        if self.on_use:
+            self.on_use(_COMPLEX_GLOB_PATTERN.sub("*", pattern), is_write=False)
         if self._phase == "decode":
             self._inputs.add(self._shorten(os.path.dirname(pattern)))
         elif not self._is_private(pattern):

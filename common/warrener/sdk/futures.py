@@ -52,6 +52,9 @@ class Future(_Value, Generic[R_co]):  # type: ignore[misc]
     def __format__(self, _: str) -> str:
         raise TypeError("a future cannot be formatted; use its .result()")
 
+    def __deepcopy__(self, _: object) -> Future[R_co]:
+        return self
+
     def __reduce__(self) -> Any:
         raise TypeError("a future can be passed only by itself, or in a list, tuple, dictionary or dataclass")
 

@@ -22,7 +22,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.json_utils import Json
 from warrener.files.delivery import open_delivery
-from warrener.files.manifest import NO_TASK, Entry, Manifest, overlay
+from warrener.files.manifest import NO_TASK, Entry, Manifest, PathPatterns, overlay
 from warrener.files.run_files import LocalStore, RunFiles
 from warrener.files.uploads import place_files
 from warrener.fs.threads import run_in_thread
@@ -249,9 +249,21 @@ class DriverProcesses:
             directory = Path(self._functions.get_support_dir(process.assignment.dispatch))
             await run_in_thread(_place_values, entries, directory, files)
             return
-        entries = [e for e in view.select(".") if not e.is_in_project and e.path.partition("/")[0] != VALUES_DIR]
+        paths, outputs = PathPatterns(request["deliver"]), PathPatterns(request["outputs"])
+        selected = view.select_with_targets(request["deliver"]).entries.values()
+        entries = [e for e in selected if not e.is_in_project and e.path.partition("/")[0] != VALUES_DIR]
         await files.fetch(entries)
-        for name, path in (await run_in_thread(_deliver, entries, process.started.job.directory, files)).items():
+
+        def deliver() -> Mapping[str, Path]:
+            with open_delivery(process.started.job.directory, files.local) as delivery:
+                delivery.place(
+                    entries,
+                    is_stale=lambda path: path in paths and view.is_left_over(path, outputs),
+                    keeps_changes=request["is_replaying"],
+                )
+            return delivery.backups
+
+        for name, path in (await run_in_thread(deliver)).items():
             assignment.log("stderr", f"warning: moved your {name} to {path}, because a task has written that path\n")
 
     async def _complete(
@@ -322,9 +334,3 @@ def _place_values(entries: Sequence[Entry], directory: Path, files: RunFiles) ->
         (directory / entry.path).mkdir(parents=True, exist_ok=True)
     if lacking := place_files([entry for entry in entries if entry.kind == "file"], directory, files.local):
         raise OSError(f"{lacking[0].path} has disappeared from the store")
-
-
-def _deliver(entries: Sequence[Entry], directory: Path, files: RunFiles) -> Mapping[str, object]:
-    with open_delivery(directory, files.local) as delivery:
-        delivery.place(entries)
-    return delivery.backups

@@ -94,6 +94,7 @@ class _Resolved(NamedTuple):
     digests: InputDigests
     project_dir: Path | None
     parts: dict[str, str]
+    upstream: FileView
 
 
 class _Batch:
@@ -329,7 +330,7 @@ class JobFiles:
         digests = InputDigests(
             n=query.n, digest=_hash(sorted(parts.items())), parts=_group(parts), project_outputs=outputs
         )
-        return _Resolved(inputs, digests, project_dir, parts)
+        return _Resolved(inputs, digests, project_dir, parts, upstream)
 
     def _explain_absence(self, paths: Sequence[str]) -> str:
         """Return a hint if one of the absolute paths that a remote host lacks exists on this one. This blocks."""
@@ -393,7 +394,7 @@ class JobFiles:
             assignment.log("stderr", f"{note}\n")
         if resolved.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
             await files.fetch(produced)
-            warnings += await run_in_thread(_deliver, resolved.project_dir, files, entries, spec.produced)
+            warnings += await run_in_thread(_deliver, resolved.project_dir, files, entries, spec, resolved.upstream)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
         manifest = await files.save(Manifest(entries), is_durable=False) if entries else ""
@@ -559,15 +560,22 @@ def _add_base(entry: Entry, upstream: FileView, published: PathPatterns) -> Entr
     return entry._replace(base=old.digest if old else EMPTY_DIGEST)
 
 
-def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], produced: Sequence[str]) -> list[str]:
+def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: JobSpec, upstream: FileView) -> list[str]:
     """Copy outputs of upstream tasks into the workflow's directory, and return a warning for each file in the way.
 
-    What earlier runs have left in a `produced` directory or pattern is removed, because the job would see it.
+    What earlier deliveries have left in an output directory or pattern is removed, because the job would see it.
     """
-    patterns, paths = PathPatterns(produced), {entry.path for entry in inputs}
+    produced, outputs = PathPatterns(spec.produced), PathPatterns(spec.upstream_outputs)
+    paths = {entry.path for entry in inputs}
+    given = PathPatterns([*spec.inputs, *paths])
+
+    def is_stale(path: str) -> bool:
+        is_seen = spec.gets_upstream or path in given
+        return path not in paths and (path in produced or (is_seen and upstream.is_left_over(path, outputs)))
+
     with open_delivery(directory, files.local) as delivery:
         entries = (entry for entry in inputs if not entry.source and entry.path[0] != "/")
-        delivery.place(entries, is_stale=lambda path: path in patterns and path not in paths)
+        delivery.place(entries, is_stale=is_stale)
     return [
         f"moved your {name} to {path}, because a task has written that path" for name, path in delivery.backups.items()
     ]
