@@ -481,6 +481,7 @@ _WORKER_EDITS = (
     _build_insert_edit("workers.crashes", worker_crashes, ignore_conflicts=True),
     _TableWriteSpec("workers.revived", "delete", worker_crashes, ("worker", "instance_id"), tuple),
     _TableWriteSpec("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda key: (key,)),
+    _TableWriteSpec("workers.progressed", "delete", worker_crashes, ("run", "n"), tuple),
     _build_insert_edit("workers.quarantines", quarantines, upsert=True),
     _TableWriteSpec("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda key: (key,)),
 )

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from warrener.broker.base import Message
-from warrener.core.ids import InstanceId, RunId, WorkerName
+from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
 from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.events import EventProcessorInboxRow, TaskWakeupRow
 from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow
@@ -114,6 +114,8 @@ class WorkerFailureChanges:
     """Worker instances that were presumed dead but have responded again. Their crash records are deleted."""
     cleared_crash_counts: list[RunId] = field(default_factory=list)
     """Runs that a user is retrying. The crash records of their tasks are deleted."""
+    progressed: list[TaskRef] = field(default_factory=list)
+    """Drivers that have completed a turn. Their crash records are deleted."""
     quarantines: Sequence[HostQuarantine] = ()  # New or updated host quarantines.
     cleared_quarantines: Sequence[str] = ()  # Hosts whose quarantine record is deleted.
 

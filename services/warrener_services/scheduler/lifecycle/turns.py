@@ -61,6 +61,9 @@ def apply_turn(tick: Tick, driver: TaskRow, report: AttemptReport) -> None:
     update_driver(tick, driver, delivered=turn.position * turn.is_kept, wake_at=turn.wake_at)
     if turn.has_run:
         update_driver(tick, driver, replayed=turn.position)
+        if driver.ref in tick.state.crashes.by_task:  # Only crashes within one turn make it poison.
+            tick.state.crashes.forget(driver.ref)
+            tick.changes.workers.progressed.append(driver.ref)
     _prefer_worker(tick, driver)
     tick.transition(driver, TaskTransition.DEFER, wait_type=DeferredWaitType.CALLS, due_at=None, tries=0, requeues=0)
     if resume_driver(tick, driver):

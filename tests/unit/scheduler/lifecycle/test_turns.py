@@ -80,7 +80,7 @@ class PythonRun:
 @pytest.fixture
 def harness() -> EventsHarness:
     harness = EventsHarness()
-    harness.add_workers(make_job_worker("jobs", slots=10))
+    harness.add_workers(make_job_worker("jobs", slots=10, instance_id="b2"))
     return harness
 
 
@@ -101,6 +101,18 @@ def test_driver_wakes_when_enough_calls_have_ended_and_gets_their_ends_in_order(
     run.take_turn(end={"result": 3})
     assert (run.state, run.harness.get_task(run.id).output) == ("succeeded", "3")
     run.harness.check_invariants()
+
+
+def test_worker_crash_counts_against_a_driver_only_until_its_next_turn(run: PythonRun) -> None:
+    run.claim_turn()
+    harness, run.worker = run.harness, make_job_worker("other", slots=10)
+    harness.add_workers(run.worker)
+    del harness.workers["jobs"]
+    harness.expire_other_workers(run.worker)
+    assert harness.engine.state.crashes.by_task
+    run.take_turn(new_call("a"))
+    assert not harness.engine.state.crashes.by_task
+    assert not harness.transact(lambda tx: tx.workers.list_crashes(range(4)))
 
 
 def test_repeated_report_of_a_turn_adds_its_calls_once(run: PythonRun) -> None:
