@@ -15,9 +15,11 @@ from warrener import Client, TaskFailedError
 pytestmark = pytest.mark.slow
 
 FLOWS = """
+import random
 import ctypes, glob, itertools, os, sqlite3, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+import numpy
 from warrener import File, approve, shell, sleep, task, wait_for, workflow
 
 class Disconnected(OSError):
@@ -67,12 +69,26 @@ def fails(how: str):
         os.kill(os.getpid(), 9)
     if how == "unawaited":
         do.submit("divide")
+    if how == "generator":
+        draw.map([new, new])
     if how == "thread":
         ThreadPoolExecutor(1).submit(note, 1).result()
     if how in ("variable", "directory"):
         os.environ.update(STAGE="test") if how == "variable" else os.chdir("/")
         note(1)
     return ACTIONS[how]() if how in ACTIONS else None
+
+random.seed(0)
+numpy.random.seed(0)
+GENERATORS = [random, numpy.random, own := random.Random(0), new := numpy.random.default_rng(0)]
+
+@task
+def draw(n):
+    return [generator.random() for generator in GENERATORS]
+
+@workflow
+def draws():
+    return [draw(0), draw(0), *draw.map([0, 0]), draw.function(0)]
 
 @workflow
 def endless():
@@ -155,6 +171,7 @@ def test_workflow_can_catch_every_failure_of_a_call(client: Client, flows: Path)
         ("exit", r"flows.py:\d+: SystemExit: 3"),
         ("clock", r"flows.py:\d+: .* does not repeat itself: it first called note\(text=\d+\)"),
         ("unawaited", "ZeroDivisionError"),
+        ("generator", "would draw the same numbers"),
         ("thread", "cannot make calls from its own threads"),
         ("variable", "has changed the environment variable STAGE"),
         ("directory", "has changed its current directory"),
@@ -164,6 +181,12 @@ def test_run_fails_with_the_reason_and_repeats_no_call(client: Client, flows: Pa
     with pytest.raises(TaskFailedError, match=message):
         client.submit(f"{flows}:fails", {"how": how}).result(timeout=100)
     assert len(read_notes(flows)) == 1
+
+
+def test_seeded_generators_give_each_call_other_numbers_and_each_run_the_same(client: Client, flows: Path) -> None:
+    first, second = (client.submit(f"{flows}:draws").result(timeout=100) for _ in range(2))
+    assert first == second
+    assert [len({*numbers}) for numbers in zip(*first, strict=True)] == [5] * 4
 
 
 def test_endless_loop_lets_other_runs_finish_and_cleans_up_when_cancelled(client: Client, flows: Path) -> None:

@@ -129,7 +129,7 @@ def find_python_workflow(path: Path, name: str | None = None) -> WorkflowFunctio
     first, *others = find_python_workflows(path, name)
     if others:
         names = ", ".join(workflow.name for workflow in (first, *others))
-        raise InvalidWorkflowError([f"{path}: the file defines {names}; choose one, as in {path}:{first.name}"])
+        raise InvalidWorkflowError([f"{path}: the file defines {names}; choose one, as in {path}:{others[-1].name}"])
     return first
 
 

@@ -40,6 +40,7 @@ from warrener.sdk.exceptions import build_exception
 from warrener.sdk.file_access import is_declared
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
 from warrener.sdk.job import FUNCTION_ARGUMENT
+from warrener.sdk.random_streams import is_generator
 from warrener.sdk.task_fields import (
     FieldBuilder,
     apply_defaults,
@@ -217,6 +218,7 @@ class Driver:
         self._main.thread = threading.current_thread()
         self._runnable, self._coroutine_count = deque[_Coroutine](), 1
         self._state: Future[Any] | None = None
+        self._generators: dict[int, object] = {}
         self._cleanups: list[tuple[BaseException, str]] = []
         values.provide_path = self._provide_path
 
@@ -481,6 +483,7 @@ class Driver:
             given, values = _bind(request.subject.function, request.args, request.kwargs)
             call.fields, extra = self._host.locate_function(request.subject)
             given = {**given, **extra}
+            self._check_generators(given)
         futures = list[Future[Any]]()
         call.arguments = self._values.encode_arguments(
             given, futures.append, is_stored=call.kind == "task", is_inline=bool(options.get("worker"))
@@ -507,6 +510,15 @@ class Driver:
         digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:24]
         self._signature_counts[digest] += 1
         call.signature = f"{digest}-{self._signature_counts[digest]}"
+
+    def _check_generators(self, arguments: Mapping[str, Any]) -> None:
+        for name in (name for name, value in arguments.items() if is_generator(value)):
+            if id(arguments[name]) in self._generators:
+                raise ValueError(
+                    f"an earlier call has got a copy of the random number generator {name}, so this one would draw the "
+                    "same numbers; give each call a seed or a generator of its own, for example from rng.spawn(n)"
+                )
+            self._generators[id(arguments[name])] = arguments[name]
 
     def _resolve(self, future: Future[Any]) -> Any:
         """Return the value of a future for a placeholder. The paths that a command will write are known in advance."""

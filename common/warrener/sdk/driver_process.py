@@ -16,7 +16,6 @@ import fcntl
 import inspect
 import json
 import os
-import random
 import sys
 import termios
 import threading
@@ -42,6 +41,7 @@ from warrener.sdk.job import (
     get_python_tag,
     is_internal,
 )
+from warrener.sdk.random_streams import seed_workflow
 
 REQUESTS_PIPE, REPLIES_PIPE = "to-driver", "from-driver"
 """The names of the pipes in the `results` directory of the job."""
@@ -71,6 +71,7 @@ class DriverProcess:
     def run(self) -> NoReturn:
         """Execute the workflow function, report its end, and exit."""
         self._start_turn(self._read())
+        seed_workflow(self._run_id, is_imported=False)
         try:
             workflow, code, kwargs, self._watcher = self._call.load()
         except BaseException:
@@ -78,10 +79,7 @@ class DriverProcess:
             raise
         self._globals = GlobalsSnapshot(lambda path: str(path).startswith(self._request["code"]))
         self._environment = EnvironmentSnapshot()
-        # The function gets the same random numbers when it is replayed.
-        random.seed(self._run_id)
-        if (numpy := sys.modules.get("numpy")) is not None:
-            numpy.random.seed(random.getrandbits(32))
+        seed_workflow(self._run_id, is_imported=True)
         self._watcher.on_use = self._driver.prepare_access
         if not self._request["is_strict"]:
             self._watcher.watch_existence_tests(self._request["code"])

@@ -37,6 +37,7 @@ from typing import Any
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import TAG, VALUE, VALUES_DIR, SerializationError, get_tag
 from warrener.sdk.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
+from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, hash_tree, list_tree
 
@@ -146,6 +147,7 @@ class FunctionCall:
         request = self._request
         placed = list_file_versions(self._directory) if request["is_strict"] else {}
         function, code, kwargs, watcher = self.load()
+        separate_streams(request["task"].partition("/")[2], self._list_variables(function))
         args = bind_positional(function, code, kwargs)
         result = function(*args, **kwargs)
         del args, kwargs
@@ -163,6 +165,17 @@ class FunctionCall:
         if request["is_strict"]:
             self._check_left_files(placed)
         return {"result": node, "files": files}
+
+    def _list_variables(self, function: Any) -> list[object]:
+        """Return the global variables of the user's modules, and those that a pickled function has brought along."""
+        plain = getattr(function, "function", function)
+        names = (name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in self._origins)
+        namespaces = [getattr(plain, "__globals__", {}), *(vars(sys.modules[n]) for n in names if n in sys.modules)]
+        variables = [value for namespace in namespaces for value in namespace.values()]
+        for cell in getattr(plain, "__closure__", None) or ():
+            with suppress(ValueError):  # It is empty.
+                variables.append(cell.cell_contents)
+        return variables
 
     def _check_left_files(self, placed: dict[str, str]) -> None:
         kept = [*self._request["outputs"], *self._returned]

@@ -350,7 +350,7 @@ def test_workflow_of_a_file_is_chosen_by_name(project: Path) -> None:
     assert load_workflow_file(file).definition.name == "first_one"
     file.write_text(FLOWS.replace("_inner", "second"))
     assert load_workflow_file(file, "first_one").definition.name == "first_one"
-    with pytest.raises(InvalidWorkflowError, match=r"defines first_one, second; choose one, as in flows\.py:first_one"):
+    with pytest.raises(InvalidWorkflowError, match=r"defines first_one, second; choose one, as in flows\.py:second"):
         load_workflow_file(file)
     with pytest.raises(InvalidWorkflowError, match="did you mean 'second'"):
         load_workflow_file(file, "secnd")

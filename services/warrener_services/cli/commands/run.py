@@ -202,5 +202,6 @@ def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:
         return "To try again, repeat the command. Cached results are reused."
     return (
         f"To continue after the finished calls: warrener rerun {run} --watch (add --with FILE after an edit)\n"
+        "If calls have run in `finally` or `except` since the failure, also add --from TASK.\n"
         "Repeating the command starts again, and reuses only cached results."
     )

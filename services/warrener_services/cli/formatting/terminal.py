@@ -258,6 +258,7 @@ def print_error(error: Exception) -> None:
     if not rest:
         print_stderr(f"warrener: {first}")
         return
-    print_stderr(f"warrener: {len(rest) + 1} problems")
-    for line in (first, *rest):
+    is_single = len(getattr(error, "problems", rest * 2)) == 1  # It has a traceback, for example.
+    print_stderr(f"warrener: {first}" if is_single else f"warrener: {len(rest) + 1} problems")
+    for line in rest if is_single else (first, *rest):
         print_stderr(f"  {line}")
