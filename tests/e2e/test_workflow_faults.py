@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 FLOWS = """
 import random
-import ctypes, glob, itertools, os, sqlite3, sys, threading, time
+import ctypes, glob, itertools, multiprocessing, os, sqlite3, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import numpy
@@ -73,6 +73,10 @@ def fails(how: str):
         draw.map([new, new])
     if how == "thread":
         ThreadPoolExecutor(1).submit(note, 1).result()
+    if how == "process":
+        paths = shell.map("echo {item} > {outputs}", ["a", "b", "c", "d"], outputs="{item}")
+        with multiprocessing.get_context("fork").Pool(4) as pool:
+            pool.map(note, pool.map(Path.read_text, paths))
     if how in ("variable", "directory"):
         os.environ.update(STAGE="test") if how == "variable" else os.chdir("/")
         note(1)
@@ -173,6 +177,7 @@ def test_workflow_can_catch_every_failure_of_a_call(client: Client, flows: Path)
         ("unawaited", "ZeroDivisionError"),
         ("generator", "would draw the same numbers"),
         ("thread", "cannot make calls from its own threads"),
+        ("process", "cannot make calls from its own threads or processes"),
         ("variable", "has changed the environment variable STAGE"),
         ("directory", "has changed its current directory"),
     ],

@@ -198,7 +198,7 @@ class Driver:
     def __init__(
         self, host: Host, values: CallValues, run_id: str, software: Mapping[str, Any], *, has_workers: bool = True
     ) -> None:
-        self._has_workers = has_workers
+        self._has_workers, self._pid = has_workers, os.getpid()
         self._host, self._values, self._run_id, self._software = host, values, run_id, software
         self._entries = deque[Mapping[str, Any]]()
         self._position = self._ends = 0
@@ -429,10 +429,10 @@ class Driver:
     # ── Making calls ────────────────────────────────────────────────────────────────────────────────────────
 
     def _get_coroutine(self) -> _Coroutine:
-        if self._current.thread is not threading.current_thread():
+        if self._current.thread is not threading.current_thread() or os.getpid() != self._pid:
             raise RuntimeError(
-                "a workflow cannot make calls from its own threads, because their order could not be replayed; "
-                "use submit or map"
+                "a workflow cannot make calls from its own threads or processes, because their order could not be "
+                "replayed; use submit or map"
             )
         return self._current
 
@@ -472,7 +472,7 @@ class Driver:
     def _prepare(self, call: Call) -> None:
         """Record a call's arguments as they are now, and find the futures among them."""
         request, defaults = call.request, call.owner.defaults
-        options = dict(request.options) if call.kind == "wait" else apply_defaults(defaults, request.options)
+        options = apply_defaults({} if call.kind == "wait" else defaults, request.options)
         needs = [*iter_leaves(options.pop("needs", None))]
         if not all(isinstance(need, Future) for need in needs):
             raise TypeError("needs= takes futures, as in needs=setup.submit(); a plain call has ended when it returns")

@@ -18,7 +18,6 @@ import json
 import os
 import sys
 import termios
-import threading
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -52,7 +51,9 @@ class DriverProcess:
     """The `Host` of a driver on a worker. `request` is the description of its job."""
 
     def __init__(self, call: FunctionCall, request: dict[str, Any]) -> None:
-        self._call, self._request, self._lock, self._pid = call, request, threading.Lock(), os.getpid()
+        self._call, self._request, self._pid = call, request, os.getpid()
+        self._acquire, self._release = os.pipe()  # A byte in it is a lock that also holds for forked processes.
+        os.write(self._release, b".")
         directory = os.path.dirname(request["values"])
         descriptor = os.open(os.path.join(directory, REQUESTS_PIPE), os.O_RDONLY | os.O_NONBLOCK)
         os.set_blocking(descriptor, True)
@@ -171,10 +172,13 @@ class DriverProcess:
     def _exchange(self, message: dict[str, Any]) -> dict[str, Any]:
         _flush_streams()
         _wait_for_log(self._streams)
-        with self._lock:
+        os.read(self._acquire, 1)
+        try:
             self._replies.write(json.dumps(message, separators=(",", ":")).encode() + b"\n")
             self._replies.flush()
             return self._read()
+        finally:
+            os.write(self._release, b".")
 
     def _read(self) -> dict[str, Any]:
         if not (line := self._requests.readline()).endswith(b"\n"):

@@ -255,7 +255,7 @@ class DriverProcesses:
         await files.fetch(entries)
 
         def deliver() -> Mapping[str, Path]:
-            with open_delivery(process.started.job.directory, files.local) as delivery:
+            with open_delivery(Path(process.started.job.directory), files.local) as delivery:
                 delivery.place(
                     entries,
                     is_stale=lambda path: path in paths and view.is_left_over(path, outputs),

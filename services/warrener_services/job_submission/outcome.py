@@ -98,7 +98,7 @@ def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader,
         exception = answer.get("exception")
         # A secret in the exception cannot be redacted in its pickle, so only its class and its message are passed on.
         if isinstance(exception, dict) and _has_secret(exception, redactor):
-            texts = {name: redactor.redact_text(str(exception.get(name))) for name in ("message", "traceback")}
+            texts = {name: redactor.redact_message(str(exception.get(name))) for name in ("message", "traceback")}
             exception = {"classes": exception.get("classes"), **texts}
         error.exception = exception
         raise error
