@@ -2674,8 +2674,12 @@ components:
           type: boolean
         returned:
           additionalProperties:
+            pattern: ^[0-9a-f]{64}$
             type: string
           default: {}
+          maxProperties: 10000
+          propertyNames:
+            maxLength: 4096
           title: Returned
           type: object
         run_ended_s:

@@ -224,7 +224,7 @@ MATRIX = [
     *expect("any public", "200 200 200 200 200 200 200 200 200 200 200", "GET /health", "GET ~/login"),
     *expect("any public", "404 404 404 404 404 404 404 404 404 404 404",
         f"GET ~/uploads/manifests/$digest/chunks?content=$digest&{SIGNED}",
-        f"GET ~/uploads/manifests/$digest/run-values?run=$run&{SIGNED}",
+        f"GET ~/uploads/manifests/$digest/run-values?run=$run&parameter=p&{SIGNED}",
         "POST ~/callbacks/wrong"),
     *expect("any public", "401 401 401 401 401 401 401 401 401 401 401", "POST ~/hooks/nightly?project=lab"),
     *expect("any public", "200 401 200 200 200 200 200 200 200 200 200", "GET /login"),

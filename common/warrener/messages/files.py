@@ -90,7 +90,7 @@ class InputQuery(MessageModel):
     """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
     is_linked: bool = False
     """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
-    returned: dict[str, str] = Field(default={})
+    returned: dict[Annotated[str, Field(max_length=4_096)], DigestText] = Field(default={}, max_length=10_000)
     """With `is_linked`, the paths in the project that a function has returned, with the digests of their trees."""
     run_ended_s: UnixTime | None = None
     """When the earlier run ended. Until then, its later calls may have changed those paths on purpose."""

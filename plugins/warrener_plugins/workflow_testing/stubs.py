@@ -122,7 +122,7 @@ class Stubs:
 
     def _list_keys(self, call: Mapping[str, Any], subject: str) -> list[Any]:
         """Return the keys that match a call, with the most specific first. `subject` is its function's name."""
-        group, function = re.sub(r"\[[^\]]*\]$", "", call["name"]), call["task"].get("function", "")
+        group, function = re.sub(r"\[[^\[\]]*\]$", "", call["name"]), call["task"].get("function", "")
         parts = re.sub(r"-\d+$", "", group).split(".")  # The first ones name the workflows that have made the call.
         names = [call["name"], group, *(".".join(parts[n:]) for n in range(len(parts)))]
         if function:
