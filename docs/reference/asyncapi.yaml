@@ -4598,7 +4598,7 @@ components:
       title: TargetJobReport
       type: object
     TaskFiles:
-      maxItems: 4
+      maxItems: 5
       prefixItems:
       - default: ''
         pattern: ^(?:[0-9a-f]{64})?$
@@ -4615,6 +4615,10 @@ components:
       - default: ''
         pattern: ^[0-9a-f]{0,32}$
         title: Input Digest
+        type: string
+      - default: ''
+        maxLength: 10000
+        title: Written
         type: string
       type: array
     TaskKind:

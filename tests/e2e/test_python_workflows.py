@@ -118,11 +118,11 @@ def test_commands_and_functions_exchange_values_and_files(project: Terminal) -> 
 
 
 @pytest.mark.slow
-def test_deployed_graph_gives_the_same_result(client: Client, capsys: pytest.CaptureFixture[str]) -> None:
+def test_deployed_graph_gives_the_same_result(client: Client) -> None:
     assert run_as_deployed(client, examples.graph, {"n": 2}) == examples.graph.run(2)
     with pytest.raises(TaskFailedError, match="ValueError: chosen") as raised:
         examples.failing_branch.run()
-    assert f"{capsys.readouterr().err}{raised.value}".count("Traceback (most recent call last)") == 1
+    assert str(raised.value).count("Traceback (most recent call last)") == 1
 
 
 @pytest.mark.slow

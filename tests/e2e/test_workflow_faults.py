@@ -94,6 +94,18 @@ def draw(n):
 def draws():
     return [draw(0), draw(0), *draw.map([0, 0]), draw.function(0)]
 
+@task
+def store(value):
+    Path("a.txt").write_text(value)
+
+@workflow
+def queries(value: str, overwrites: bool = False):
+    made = shell("date +%N > {outputs}", outputs="a.txt" if overwrites else "made.txt")
+    store(value)
+    hidden = f"{os.getcwd()}/a.txt".replace("/", "@")  # Like a database, it is not seen as an input.
+    found = shell("cat $(echo {table} | tr @ /) > {outputs}", table=made if overwrites else hidden, outputs="out")
+    return made.read_text(), found.read_text()
+
 @workflow
 def endless():
     try:
@@ -192,6 +204,13 @@ def test_seeded_generators_give_each_call_other_numbers_and_each_run_the_same(cl
     first, second = (client.submit(f"{flows}:draws").result(timeout=100) for _ in range(2))
     assert first == second
     assert [len({*numbers}) for numbers in zip(*first, strict=True)] == [5] * 4
+
+
+def test_command_does_not_miss_the_side_effect_of_an_earlier_call(client: Client, flows: Path) -> None:
+    first, second = (client.submit(f"{flows}:queries", {"value": value}).result(timeout=100) for value in "12")
+    assert (first[0], first[1], second[1]) == (second[0], "1", "2")
+    with pytest.raises(TaskFailedError, match=r"store has changed a\.txt"):
+        client.submit(f"{flows}:queries", {"value": "3", "overwrites": True}).result(timeout=100)
 
 
 def test_endless_loop_lets_other_runs_finish_and_cleans_up_when_cancelled(client: Client, flows: Path) -> None:

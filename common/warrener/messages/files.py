@@ -39,6 +39,9 @@ class Layer(NamedTuple):
     is_direct: bool = False
 
 
+_MAX_WRITTEN_LENGTH = 10_000
+
+
 class TaskFiles(NamedTuple):
     """What a successful attempt has written and read.
 
@@ -47,17 +50,19 @@ class TaskFiles(NamedTuple):
         output_digest: The `content_digest` of that manifest.
         inputs: The digest of the manifest of its inputs. It is empty if there are none.
         input_digest: The `InputDigests.digest` of what the job got.
+        written: The first paths that a function has written in the workflow's directory, one on each line.
     """
 
     outputs: _OptionalDigest = ""
     output_digest: _ShortDigest = ""
     inputs: _OptionalDigest = ""
     input_digest: _ShortDigest = ""
+    written: Annotated[str, Field(max_length=_MAX_WRITTEN_LENGTH)] = ""
 
     @property
     def text(self) -> str:
         """The form in which the database keeps this."""
-        return json.dumps(self, separators=(",", ":"))
+        return json.dumps(self if self.written else self[:-1], separators=(",", ":"))
 
 
 def parse_task_files(text: str | None) -> TaskFiles:

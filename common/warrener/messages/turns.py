@@ -44,6 +44,8 @@ class CallEnd(MessageModel):
     output: Json = None
     manifest: str = ""
     """The digest of the manifest of its outputs."""
+    written: list[str] = Field(default=[])
+    """See `TaskFiles.written`."""
     is_reused: bool = False
     """Whether its result comes from the cache or from an earlier run."""
     is_cached: bool = False

@@ -111,6 +111,8 @@ class _Coroutine:
         """Whether it has waited for a call that has really run. No later call can then take an earlier run's result."""
         self.awaited: int = parent.awaited if parent else 0
         """Identifies the calls for which it has waited, in any order. Later calls may depend on their side effects."""
+        self.effects: list[Call] = parent.effects if parent else []
+        """The awaited calls that have no result but their side effects. One that is not cached stands for all."""
         self.last: Call | None = parent.last if parent else None
         """The task for which it has waited last."""
         self.outstanding: dict[Call, None] = {}
@@ -129,6 +131,7 @@ class Call:
         needs: The calls that must succeed before it starts.
         sources: Those whose files it gets.
         outputs: The paths of its declared outputs, in their shape.
+        conflict: Why they cannot be used any more.
     """
 
     def __init__(self, request: Request, name: str, number: int, owner: _Coroutine) -> None:
@@ -137,7 +140,8 @@ class Call:
         self.fields: dict[str, Any] = {}
         self.arguments: dict[str, Any] = {}
         self.needs, self.sources, self.after = list[Call](), list[Call](), list[Call]()
-        self.previous, self.follows_new_work = owner.last, owner.follows_new_work
+        self.previous, self.effects, self.follows_new_work = owner.last, owner.effects, owner.follows_new_work
+        self.conflict = ""
         self.builder: FieldBuilder | None = None
         self.window: _Window | None = None
         self.coroutine: _Coroutine | None = None
@@ -172,7 +176,11 @@ class _CallFuture(Future[Any]):
     def result(self) -> Any:
         if (error := self.exception()) is not None:
             raise error
-        self._values = self._values or [self._driver.get_value(self.call)]
+        if not self._values:
+            self._values = [self._driver.get_value(self.call)]
+            if self.call.kind == "workflow":  # A call that gets the future must not see changes to this.
+                with suppress(Exception):
+                    self._values = deepcopy(self._values)
         return self._values[0]
 
     def exception(self) -> BaseException | None:
@@ -355,6 +363,7 @@ class Driver:
                 seen.append(call)
                 me.follows_new_work |= call.follows_new_work
                 me.awaited += _fingerprint(call)
+                me.effects = _add_effects(me.effects, call)
                 pending += call.coroutine.awaited_files if call.coroutine else filter(_has_ended, call.needs)
         me.awaited_files += (call for call in seen if call.source)
         for call in (call for call in calls[-1:] if call.fields.keys() != {"wait"}):  # The graph omits the clock.
@@ -420,6 +429,7 @@ class Driver:
             found = {path: self._list_writers(path) for path in {*paths}}
             if new := {path: calls for path, calls in found.items() if calls != self._delivered.get(path, [])}:
                 writers = sorted({call for calls in new.values() for call in calls}, key=lambda call: call.number)
+                _check_conflicts(writers)
                 self._host.deliver([call.source for call in writers if call.source], [*new], _list_patterns(writers))
                 self._delivered |= new
 
@@ -592,6 +602,7 @@ class Driver:
             if other.number < call.number and (other.has_succeeded if is_awaited else other in certain):
                 call.sources.append(other)
                 call.needs += [] if is_awaited else [other]
+        _check_conflicts(call.sources)
 
     def _start(self, call: Call) -> None:
         call.is_started, self._held = True, self._held - 1
@@ -612,6 +623,14 @@ class Driver:
             pending.pop(call, None)
         if call.kind in ("task", "shell") and call.n is not None:  # A call that fails may have side effects too.
             call.follows_new_work |= not end.get("is_reused")
+        for path in end.get("written", ()):
+            for other in self._list_writers(path):
+                is_known = other in call.sources or is_declared(path, _list_outputs([call]))
+                if other.kind == "shell" and not is_known and is_declared(path, _list_outputs([other])):
+                    other.conflict = (
+                        f"{call.name} has changed {path}, but later calls would get it as {other.name} has written it; "
+                        f"add it to the outputs of {call.name}"
+                    )
         if not call.has_succeeded:
             call.owner.failures.append(call)
         elif call.kind == "shell" and call.outputs is None and call.source:
@@ -791,13 +810,12 @@ class Driver:
         sources = [one for need in call.sources for one in (need.coroutine.awaited_files if need.coroutine else [need])]
         if patterns := _list_patterns(sources)[:_MAX_EDGES] if task.keys() & {"shell", "function"} else ():
             task["upstream_outputs"] = patterns
+        after = dict.fromkeys([*call.after, *(() if "cache" in task else call.effects)])
         shown = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
         return described | {
             "task": task,
             "needs": [*{need.n for need in (*shown, call.previous) if need and need.n is not None}][:_MAX_EDGES],
-            "after": [need.name for need in call.after if need.kind != "workflow" and need.outputs is None][
-                :_MAX_EDGES
-            ],
+            "after": [need.name for need in after if need.kind != "workflow" and need.outputs is None][:_MAX_EDGES],
             "may_reuse": not call.follows_new_work,
             "sources": [one.source for one in sorted({*sources}, key=lambda one: one.number) if one.source],
             "values": values,
@@ -817,6 +835,23 @@ def _fingerprint(call: Call) -> int:
     state = call.end.get("output") if call.end and call.fields.get("wait", {}).get("state") else None
     text = json.dumps([call.signature, call.coroutine and call.coroutine.awaited, state], sort_keys=True)
     return int(hashlib.sha256(text.encode()).hexdigest()[:24], 16)
+
+
+def _add_effects(effects: list[Call], call: Call) -> list[Call]:
+    """Return the `effects` of a coroutine after it has waited for a call."""
+    assert call.end is not None
+    has_result = call.outputs is not None or call.end.get("output") not in (None, {"exit_code": 0})
+    new = call.coroutine.effects if call.coroutine else [] if has_result or call.n is None else [call]
+    if not new or call.kind == "wait":
+        return effects
+    merged = [*dict.fromkeys([*effects, *new])]
+    return [one for one in merged if not one.fields.get("cache")][-1:] or merged[-_MAX_EDGES:]
+
+
+def _check_conflicts(writers: Iterable[Call]) -> None:
+    for call in writers:
+        if call.conflict:
+            raise ValueError(call.conflict)
 
 
 def _list_outputs(calls: Iterable[Call]) -> list[str]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import stat
 import sys
 import time
@@ -25,7 +24,6 @@ _MAX_REPORT_BYTES = 8_000
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
 _GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
 _EVENTS = frozenset({"open", "os.rename", "sqlite3.connect", *_GLOB_EVENTS, *_LISTING_EVENTS})
-_COMPLEX_GLOB_PATTERN = re.compile(r"[^/]*(?:\*\*|[?[]).*")
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info", "__pycache__")
 
 
@@ -165,7 +163,9 @@ class FileWatcher:
     def _record_search(self, name: str) -> None:
         pattern = os.path.abspath(name)
         if self.on_use:
-            self.on_use(_COMPLEX_GLOB_PATTERN.sub("*", pattern), is_write=False)
+            parts = pattern.split("/")  # From the first part with more than a `*`, anything may match.
+            end = next((n for n, part in enumerate(parts) if "**" in part or "?" in part or "[" in part), None)
+            self.on_use(pattern if end is None else "/".join([*parts[:end], "*"]), is_write=False)
         if self._phase == "decode":
             self._inputs.add(self._shorten(os.path.dirname(pattern)))
         elif not self._is_private(pattern):

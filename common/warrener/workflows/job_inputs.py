@@ -397,7 +397,7 @@ class InputResolver:
         name = normalize_path(word.text)
         parts = name.removeprefix(f"{self._spec.directory}/").split("/")
         if name.startswith("/") and not self._is_in_directory(name):
-            if not word.is_fragment and "\0" not in name and not name.startswith(_VIRTUAL_DIRECTORIES):
+            if not (word.is_fragment or name == "/" or "\0" in name or name.startswith(_VIRTUAL_DIRECTORIES)):
                 self._named.append(name)
             return []
         if not "".join(parts).strip("*.") or ".." in parts or "\0" in name or _IGNORED_NAMES & {*parts}:

@@ -487,7 +487,8 @@ class JobFiles:
         try:  # The context has been on the job's host, which is not trusted.
             inputs, input_digest, warnings = _CONTEXT.validate_json(collected.context)
             output_digest = outputs.content_digest if outputs else ""
-            assignment.files = _TASK_FILES.validate_python((digest, output_digest, inputs, input_digest))
+            lines = "\n".join(written)
+            assignment.files = _TASK_FILES.validate_python((digest, output_digest, inputs, input_digest, lines))
         except ValidationError:
             raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
         if collected.changed:

@@ -68,7 +68,9 @@ def record_call_end(tick: Tick, row: TaskRow) -> TaskRow | None:
     end: dict[str, Json] = {"name": row.name, "state": row.state.value}
     if row.state is TaskState.SUCCEEDED:
         is_reused = TaskFlag.CACHE_HIT in row.flags
-        end |= {"output": json.loads(row.output or "null"), "manifest": parse_task_files(row.files).outputs}
+        files = parse_task_files(row.files)
+        end |= {"output": json.loads(row.output or "null"), "manifest": files.outputs}
+        end |= {"written": files.written.split("\n")} if files.written else {}
         end |= {"is_reused": True, "is_cached": row.wait_state.cache_key is not None} if is_reused else {}
     else:
         end |= {"cause": row.cause, "message": row.message, "exit_code": row.exit_code}
