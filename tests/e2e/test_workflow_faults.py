@@ -71,6 +71,10 @@ def fails(how: str):
         do.submit("divide")
     if how == "generator":
         draw.map([new, new])
+    if how == "replaced":
+        path = shell("echo own > {outputs}", outputs="a.txt")
+        os.system(f"echo other > {os.fspath(path)}")
+        path.read_text()
     if how == "thread":
         ThreadPoolExecutor(1).submit(note, 1).result()
     if how == "process":
@@ -188,6 +192,7 @@ def test_workflow_can_catch_every_failure_of_a_call(client: Client, flows: Path)
         ("clock", r"flows.py:\d+: .* does not repeat itself: it first called note\(text=\d+\)"),
         ("unawaited", "ZeroDivisionError"),
         ("generator", "would draw the same numbers"),
+        ("replaced", r"another run or program has replaced a\.txt"),
         ("thread", "cannot make calls from its own threads"),
         ("process", "cannot make calls from its own threads or processes"),
         ("variable", "has changed the environment variable STAGE"),

@@ -170,8 +170,8 @@ class DefinitionBuilder:
     def _get_driver_options(self, *, is_remote: bool) -> dict[str, Any]:
         """Return the options of the driver. It has the environment of the tasks if they run in the same place."""
         defaults: Mapping[str, Any] = self._settings.get("defaults") or {}
-        is_elsewhere = is_remote or defaults.get("target") not in (None, LOCAL_TARGET)
-        shared = ("env", "secrets", "priority", "task_class", *(() if is_elsewhere else ENVIRONMENT_OPTIONS))
+        has_other_host = is_remote or defaults.get("target") not in (None, LOCAL_TARGET)
+        shared = ("env", "secrets", "priority", "task_class", *(() if has_other_host else ENVIRONMENT_OPTIONS))
         options = apply_defaults({name: defaults.get(name) for name in shared}, self._settings.get("driver") or {})
         return options | {"inputs": self._settings.get("inputs")}
 

@@ -23,6 +23,7 @@ import inspect
 import json
 import os
 import re
+import stat
 import sys
 import threading
 from collections import Counter, deque
@@ -222,6 +223,7 @@ class Driver:
         self._outputs, self._delivery_lock = OutputIndex[Call](), threading.RLock()
         self._delivered: dict[str, list[Call]] = {}
         """The paths that have been copied to the function's directory, each with the calls that had written it."""
+        self._versions: dict[str, object] = {}
         self._main = self._current = _Coroutine(None)
         self._main.thread = threading.current_thread()
         self._runnable, self._coroutine_count = deque[_Coroutine](), 1
@@ -416,6 +418,11 @@ class Driver:
         if (path := to_relative(path)) != "." and not path.startswith("/"):
             outputs = {*_list_outputs(call for call in self.find_outputs(path) if call.seen_by)}
             self._deliver(outputs if is_declared(path, outputs) else {path, *outputs})
+            if (delivered := self._versions.get(path)) and _read_version(path) not in (delivered, None):
+                raise RuntimeError(
+                    f"another run or program has replaced {path} since a command of this run wrote it; "
+                    "give runs that overlap their own paths, or set concurrency=1 in @workflow"
+                )
 
     def _list_writers(self, path: str) -> list[Call]:
         """Return the calls that may have written a path, as far as the function has waited for them."""
@@ -432,6 +439,7 @@ class Driver:
                 _check_conflicts(writers)
                 self._host.deliver([call.source for call in writers if call.source], [*new], _list_patterns(writers))
                 self._delivered |= new
+                self._versions |= {path: _read_version(path) for path in new}
 
     def _must_restore(self, call: Call) -> bool:
         return call.end is not None and bool(call.end.get("is_cached")) and not self.is_replaying
@@ -811,10 +819,10 @@ class Driver:
         if patterns := _list_patterns(sources)[:_MAX_EDGES] if task.keys() & {"shell", "function"} else ():
             task["upstream_outputs"] = patterns
         after = dict.fromkeys([*call.after, *(() if "cache" in task else call.effects)])
-        shown = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
+        predecessors = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
         return described | {
             "task": task,
-            "needs": [*{need.n for need in (*shown, call.previous) if need and need.n is not None}][:_MAX_EDGES],
+            "needs": [*{need.n for need in (*predecessors, call.previous) if need and need.n is not None}][:_MAX_EDGES],
             "after": [need.name for need in after if need.kind != "workflow" and need.outputs is None][:_MAX_EDGES],
             "may_reuse": not call.follows_new_work,
             "sources": [one.source for one in sorted({*sources}, key=lambda one: one.number) if one.source],
@@ -846,6 +854,14 @@ def _add_effects(effects: list[Call], call: Call) -> list[Call]:
         return effects
     merged = [*dict.fromkeys([*effects, *new])]
     return [one for one in merged if not one.fields.get("cache")][-1:] or merged[-_MAX_EDGES:]
+
+
+def _read_version(path: str) -> object:
+    """Return a value that changes when a regular file is replaced, or None if there is no such file."""
+    with suppress(OSError):
+        if stat.S_ISREG((stats := os.lstat(path)).st_mode):
+            return stats.st_ino, stats.st_size, stats.st_mtime_ns
+    return None
 
 
 def _check_conflicts(writers: Iterable[Call]) -> None:
