@@ -18,7 +18,8 @@ from warrener import Client, TaskFailedError, UnavailableError
 from warrener.client.sync_client import Run
 
 _TIMEOUT_S = 300.0
-_MAX_KILLS = 4
+_MAX_KILLS = 2
+"""A task that is running at three crashes of its worker fails as poison."""
 
 
 class Campaign:
