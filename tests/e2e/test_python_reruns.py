@@ -38,7 +38,7 @@ def read(path):
 def append(name):
     with open("model", "w" if name == "a" else "a") as model:
         model.write(step.function(name))
-    return Path("model")
+    return Path("model") if len(name) == 1 else [Path("model"), *range(50_000)]
 
 @workflow
 def flow(extra: str = "x"):
@@ -155,6 +155,13 @@ def test_call_runs_again_if_its_returned_file_was_replaced_after_the_run(project
     (project.terminal.directory / "model").write_text("other")
     assert "Returned: 'ab'" in project.terminal.check_output("rerun", "last", "--from", "step", "--watch")
     assert project.take_log() == "a b c ab"
+
+
+@pytest.mark.slow
+def test_call_runs_again_if_a_large_result_has_its_file(project: Project) -> None:
+    project.fail('model = append("ab")[0]; step("c"); return read(model)', "c")
+    (project.terminal.directory / "model").write_text("other")
+    assert project.rerun().startswith("ab c")
 
 
 @pytest.mark.slow

@@ -78,6 +78,11 @@ def iter_shared_files(node: Any) -> Iterator[tuple[str, str]]:
             yield from iter_shared_files(item)
 
 
+def hides_shared_files(node: Any) -> bool:
+    """Return whether an encoded result has such files inside a stored value, where only a job can see them."""
+    return any(reference.get("has_shared") for reference in iter_references(node))
+
+
 def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
     """Return an encoded value as plain JSON, for commands and parameters.
 

@@ -40,6 +40,8 @@ UNLIMITED = 2**62
 _LINE_BYTES = 1024 * 1024
 """The size above which an item of a stored list gets a file of its own."""
 _REFERENCE_BYTES = 160
+_SHARED_KEY_END = '_shared":'
+"""Occurs in JSON that has `is_shared` or `has_shared`."""
 _MAX_INLINE_DEPTH = 32
 """A value with deeper JSON is stored, because templates and messages limit the depth."""
 _MAX_SAFE_INTEGER = 2**53
@@ -181,17 +183,20 @@ class Encoder:
                 break
         if size <= limit or self._has_placeholder(nodes):
             return nodes, size
-        item_limit, length, is_nested = max(limit, _LINE_BYTES), 0, False
+        item_limit, length, is_nested, has_shared = max(limit, _LINE_BYTES), 0, False, False
 
         def write(file: IO[bytes]) -> None:
-            nonlocal length, is_nested
+            nonlocal length, is_nested, has_shared
             for node in itertools.chain(nodes, (node for node, _ in encoded)):
                 line = _dump(node)
                 length, is_nested = length + 1, is_nested or '"stored"' in line
+                has_shared = has_shared or _SHARED_KEY_END in line
                 file.write(line.encode() + b"\n")
 
         digest = self._store.write(write)
-        return build_reference(digest, "lines", length=length, nested=is_nested), _REFERENCE_BYTES
+        return build_reference(
+            digest, "lines", length=length, nested=is_nested, has_shared=has_shared
+        ), _REFERENCE_BYTES
 
     def _encode_dict(self, value: dict[Any, Any], limit: int) -> Sized:
         is_plain = TAG not in value and all(type(key) is str and self._is_safe(key) for key in value)
@@ -228,7 +233,7 @@ class Encoder:
         """Store a value that is already encoded."""
         nested, is_list = any(iter_references(node)), isinstance(node, list)
         text = "".join(f"{_dump(item)}\n" for item in node) if is_list else _dump(node)
-        details = {"length": is_list and len(node), "nested": nested}
+        details = {"length": is_list and len(node), "nested": nested, "has_shared": _SHARED_KEY_END in text}
         return self._write("lines" if is_list else "json", lambda file: file.write(text.encode()), **details)
 
     def _write(self, value_format: str, writer: Writer, **details: Any) -> Sized:

@@ -8,7 +8,8 @@ A reference is `{"$type": "stored", "value": <digest>, "format": …}`. The form
 item on each line), `json` (one encoded value), `text`, `bytes`, `pickle`, the `arrays.FORMATS`, and `file` for
 a file or directory that a task wrote.
 
-`"nested": true` means that the content has references of its own.
+`"nested": true` means that the content has references of its own, and `"has_shared": true` that some of them
+are files in the project.
 """
 
 from __future__ import annotations

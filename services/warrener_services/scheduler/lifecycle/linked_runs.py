@@ -29,6 +29,7 @@ from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key
 from warrener.events.result_cache import CHANGED_OUTPUTS_REASON
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
+from warrener.sdk.encoding import hides_shared_files
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
 from warrener.workflows.spec.data_fields import find_attempt_variable
@@ -103,6 +104,8 @@ def _find_earlier_task(tick: Tick, row: TaskRow) -> TaskRow | None:
         known[row.run] = run.continues, _list_continued_tasks(tick, run.continues, repeated)
     earlier = load_task(tick, run.continues, known[row.run][1].get(row.name if call is None else call.signature))
     is_comparable = earlier is not None and earlier.kind == row.kind and not (earlier.policy.repeats or earlier.fault)
+    if call is not None and earlier is not None and hides_shared_files(json.loads(earlier.output or "null")):
+        return None  # Nothing could check that the files which it has returned are unchanged.
     # A run with `force` that is resumed keeps its own results, and bypasses only the cache.
     must_run = is_forced(tick, row) if call is None else TaskFlag.FORCED in row.flags
     return earlier if is_comparable and not must_run else None
