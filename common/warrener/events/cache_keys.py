@@ -32,6 +32,7 @@ _IGNORED_FIELDS = frozenset(
         "inputs",
         "produced",
         "upstream_outputs",
+        "companion_outputs",
         "file_layout",
         "code",
         "fingerprint",

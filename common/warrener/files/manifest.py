@@ -315,6 +315,15 @@ def iter_parents(path: str) -> Iterator[str]:
         yield path
 
 
+def iter_stems(path: str) -> Iterator[str]:
+    """Yield the paths of which a file would be a companion, such as `a.bam` and `a` for `a.bam.bai`.
+
+    A hidden file is no companion, so that `.env` does not take `.env.production` to another host.
+    """
+    while (name := path.rpartition("/")[2]).find(".") > 0:
+        yield (path := path[: name.rindex(".") - len(name)])
+
+
 def compute_fast_digest(entry: Entry) -> str:
     """Return what stands for the digest of a file that is identified only by its size and modification time."""
     return hashlib.sha256(f"{entry.size_bytes} {entry.mtime_ns}".encode()).hexdigest()

@@ -48,12 +48,25 @@ class OutputIndex(Generic[T]):
 
     def __init__(self) -> None:
         self._writers, self._below = dict[str, list[T]](), dict[str, list[T]]()
+        self._beside = dict[str, list[T]]()
 
     def add(self, call: T, paths: Iterable[str]) -> None:
+        for path in (paths := [*paths]):
+            stem = to_relative(path)
+            while stem != (stem := os.path.splitext(stem)[0]):
+                self._beside.setdefault(stem, []).append(call)
         for path in {os.path.dirname(path.partition("*")[0]) if "*" in path else to_relative(path) for path in paths}:
             self._writers.setdefault(path, []).append(call)
             for parent in _iter_parents(path):
                 self._below.setdefault(parent, []).append(call)
+
+    def find_companions(self, patterns: Iterable[str]) -> list[T]:
+        """Return the writers of the files `X.*`, for each path `X` that matches one of some paths or patterns."""
+        found: list[T] = []
+        for pattern in map(to_relative, patterns if self._beside else ()):
+            stems = [stem for stem in self._beside if fnmatchcase(stem, pattern)] if "*" in pattern else [pattern]
+            found += (call for stem in stems for call in self._beside.get(stem, ()))
+        return found
 
     def find(self, paths: Iterable[str], patterns: Iterable[str], *, with_undeclared: bool = False) -> list[T]:
         """Return the writers of `paths`, of their directories, and of what matches `patterns` or is below them."""

@@ -605,7 +605,9 @@ class Driver:
         declared = [*iter_leaves(builder.get_files("inputs"))]
         words = [*builder.words, *self._values.list_words(call.arguments)]
         certain = {*self._outputs.find(words, declared)}
-        for other in self._outputs.find(words, words, with_undeclared=True):
+        # A word without an extension is more likely the name of a sample than that of a file.
+        beside = self._outputs.find_companions([*declared, *(word for word in words if "." in word)])
+        for other in dict.fromkeys([*self._outputs.find(words, words, with_undeclared=True), *beside]):
             is_awaited = not other.seen_by.isdisjoint(call.owner.lineage)
             if other.number < call.number and (other.has_succeeded if is_awaited else other in certain):
                 call.sources.append(other)

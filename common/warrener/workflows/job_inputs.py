@@ -5,6 +5,8 @@ declares no `inputs` and has a private directory also gets the outputs of its up
 up in those outputs first, then in the files that were uploaded with the workflow, and then in the workflow's directory.
 An absolute path is read in place on the job's host. URLs are left to the job worker.
 
+Each file `X` among them brings its *companions*, the files `X.*` beside it, because programs open indexes unasked.
+
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows.
 
 This module also runs on the hosts of jobs, where it can import only the standard library.
@@ -15,9 +17,11 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import time
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
+from functools import lru_cache
 from itertools import filterfalse, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -38,6 +42,7 @@ from warrener.files.manifest import (
     compute_fast_digest,
     is_inner_path,
     iter_parents,
+    iter_stems,
     matches_glob,
     may_overlap,
 )
@@ -62,6 +67,8 @@ MAX_ARGUMENT_FILES = 1_000
 _OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "pickle", "npy", "pandas", "polars", "pyarrow"})
 """The tags of encoded values that contain no paths of the user; see `warrener.sdk.encoding`."""
 _MAX_PATH_LENGTH = 4_096
+_TIMESTAMP_RESOLUTION_S = 2.0
+"""A directory that has changed more recently may change again without getting another timestamp."""
 
 
 class JobInputs(NamedTuple):
@@ -95,6 +102,7 @@ class SourceReader:
         self.access, self._digests = access, digests
         self._known: dict[tuple[str, bool], Entry] = {}
         self._directories: dict[tuple[str | None, int | None], Path] = {}
+        self._companions: dict[Path, dict[str, list[str]]] = {}
 
     def resolve_directory(self, directory: str | None, inode: int | None) -> Path:
         """Return the result of `LocalAccess.resolve_workflow_directory`, and raise its errors."""
@@ -150,6 +158,19 @@ class SourceReader:
                 return [self.add_digest(entry, is_fast=is_fast) for entry in entries]
         return []
 
+    def list_companions(self, name: str, base: Path) -> list[str]:
+        """Return the paths of the readable regular files `name.*`. A relative `name` is relative to `base`."""
+        directory = (path := base / name).parent
+        if directory not in self._companions:
+            self._companions[directory] = {}
+            with suppress(OSError):
+                stats = directory.stat()
+                is_settled = time.time() - stats.st_ctime > _TIMESTAMP_RESOLUTION_S
+                index = _index_suffixes if is_settled else _index_suffixes.__wrapped__
+                self._companions[directory] = index(directory, (stats.st_dev, stats.st_ino, stats.st_ctime_ns))
+        suffixes = self._companions[directory].get(path.name, ())
+        return [name + suffix for suffix in suffixes if self._is_readable_file(f"{path}{suffix}")]
+
     def list_absolute(self, inputs: AbsoluteInputs, host: str) -> list[Entry]:
         """Return the files at absolute paths on this host, which users know as `host`.
 
@@ -165,6 +186,9 @@ class SourceReader:
                 hint = suggest_path(Path("/"), name)
                 raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} does not exist on {host}{hint}")
             found.update((entry.path, entry) for match in matches for entry in self.list_entries(match, Path(match)))
+        for entry in _list_single_files(found):
+            for name in self.list_companions(entry.path, Path("/")):
+                found.update((one.path, one) for one in self.list_optional(name, Path(name), is_fast=inputs.is_fast))
         return [self.add_digest(found[path], is_fast=inputs.is_fast) for path in sorted(found)]
 
     def _is_readable_file(self, name: str) -> bool:
@@ -245,6 +269,7 @@ class InputResolver:
         words = self._add_named(list_job_words(spec))
         for text, is_path in dict.fromkeys(_iter_argument_texts([*spec.kwargs.values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
+        self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
         if conflict := next(filter(_is_conflict, self._found.values()), None):
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -343,6 +368,39 @@ class InputResolver:
                 yield entry
             elif entry.kind == "file":
                 self._ignored.add(entry.path)
+
+    def _add_companions(self, redirected: Collection[str], *, is_fast: bool) -> None:
+        """Add the files `X.*` for each file `X`, except those that the job writes."""
+
+        def is_wanted(path: str) -> bool:
+            is_written = path in redirected or path.removeprefix(f"{self._spec.directory}/") in self._written
+            return not is_written and path not in self._found
+
+        for file in _list_single_files(self._found):
+            for entry in self._upstream.select(f"{file.path}.*"):
+                # The temporary outputs of a task are kept only for those who read one of them.
+                is_kept = not entry.tag or (file.tag and file.task == entry.task)
+                is_companion = entry.kind != "directory" and file.path in iter_stems(entry.path)
+                if is_companion and is_kept and entry.base != CONFLICT and is_wanted(entry.path):
+                    self._add(self._select_upstream(entry.path))
+            for name in filter(is_wanted, self._list_source_companions(file)):
+                inner = name.removeprefix(f"{self._spec.directory}/")
+                if any(matches_glob(pattern, inner) for pattern in self._spec.companion_outputs):
+                    self._ignored.update([name] if self._is_private and name == inner else ())
+                elif name in self._uploaded.entries:
+                    self._add([self._uploaded.entries[name]])
+                elif self._directory is not None:
+                    is_in_place = name != inner or not self._is_private
+                    self._add(self._reader.list_optional(name, self._directory / name, is_fast=is_fast and is_in_place))
+
+    def _list_source_companions(self, file: Entry) -> Iterator[str]:
+        names: list[str] = []
+        if file.store == UPLOAD_STORE:
+            uploaded = self._uploaded.select(f"{file.path}.*")
+            names = [entry.path for entry in uploaded if entry.kind == "file" and file.path in iter_stems(entry.path)]
+        elif file.source and file.kind == "file" and self._directory is not None:
+            names = self._reader.list_companions(file.path, self._directory)
+        return filterfalse(self._upstream.is_replaced, names)
 
     def _add_named(self, words: Sequence[CommandWord]) -> set[CommandWord]:
         """Add the files that words name, and those that the scripts among them use in turn. Return all these words."""
@@ -488,6 +546,23 @@ def list_current(
         if entry.is_in_project and entry.kind == "file" and (directory / name).is_file():
             found[name] = next(reader.list_entries(name, directory / name))._replace(task=entry.task)
     return [*found.values()]
+
+
+def _list_single_files(found: Mapping[str, Entry]) -> list[Entry]:
+    """Return the files and links that have not come with their whole directory."""
+    return [
+        entry for path, entry in found.items() if entry.kind != "directory" and path.rpartition("/")[0] not in found
+    ]
+
+
+@lru_cache(maxsize=64)
+def _index_suffixes(directory: Path, _version: tuple[int, ...]) -> dict[str, list[str]]:
+    """Return the suffixes of the companions in a directory, by file name. The many jobs of a map share one listing."""
+    names, suffixes = set(os.listdir(directory)), dict[str, list[str]]()  # noqa: PTH208
+    for name in names:
+        for stem in names.intersection(iter_stems(name)):
+            suffixes.setdefault(stem, []).append(name.removeprefix(stem))
+    return suffixes
 
 
 def _is_conflict(entry: Entry) -> bool:

@@ -41,6 +41,7 @@ from warrener.files.manifest import (
     Manifest,
     PathPatterns,
     describe_file_change,
+    iter_stems,
     overlay,
 )
 from warrener.files.run_files import RunFiles, SiteFiles
@@ -440,6 +441,7 @@ class JobFiles:
         declared, mounts = PathPatterns(spec.inputs), dict[str, ContainerMount]()
         for entry in entries:
             path = Path(os.path.normpath(Path(project_dir or "/", entry.path)))
+            is_declared = any(name in declared for name in (entry.path, *iter_stems(entry.path)))
             if project_dir is not None and path.is_relative_to(project_dir):
                 if entry.source and not Path(entry.source).is_relative_to(project_dir):  # A symlink leads there.
                     mounts[entry.source] = ContainerMount(entry.source, entry.source)
@@ -448,7 +450,7 @@ class JobFiles:
             elif entry.path.startswith("../"):
                 root = str(get_job_dir(self.host.site, dispatch.ref, ()))
                 mounts[root] = ContainerMount(root, root, is_writable=True)
-            elif entry.path[0] == "/" and (entry.path in declared or entry.path.startswith(f"{spec.directory}/")):
+            elif entry.path[0] == "/" and (is_declared or entry.path.startswith(f"{spec.directory}/")):
                 parent = mounts.get(entry.path.rpartition("/")[0])
                 if parent is None or (entry.source and entry.source.rpartition("/")[0] != parent.source):
                     mounts[entry.path] = ContainerMount(entry.path, entry.source)

@@ -22,13 +22,13 @@ from warrener.config.settings import SiteSettings
 from warrener.core.backoff import retry_while_unavailable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.concurrency import map_concurrently
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import get_input_path, is_url
 from warrener.core.sizes import format_size
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DirectoryStore
-from warrener.files.manifest import Entry, PathPatterns
+from warrener.files.manifest import Entry, PathPatterns, iter_stems
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer
@@ -93,16 +93,29 @@ class UrlInputFetcher(AsyncCloseable):
 
     async def _list(self, spec: JobSpec) -> list[DirectoryManifestEntry]:
         files: dict[str, DirectoryManifestEntry] = {}
+        outputs = PathPatterns(spec.outputs)
 
         async def add(url: str) -> None:
             if not (found := await self.get_transfer(url).list_files(url)):
                 problem = "matches no file" if "*" in url else "does not exist"
                 raise TaskFailedError(FailureCause.ERROR, f"the job's input {url} {problem}")
             files.update((file.path, file) for file in found)
+            if matches := {file.path for file in found if file.path.count("/") == url.count("/") and url[-1] != "/"}:
+                for file in await self._list_if_permitted(f"{url}.*"):
+                    if not matches.isdisjoint(iter_stems(file.path)) and get_input_path(file.path) not in outputs:
+                        files[file.path] = file
 
         if urls := [*filter(is_url, spec.inputs)]:
             await map_concurrently(add, urls, _CONCURRENT_FILES)
         return [*files.values()]
+
+    async def _list_if_permitted(self, pattern: str) -> Sequence[DirectoryManifestEntry]:
+        try:
+            return await self.get_transfer(pattern).list_files(pattern)
+        except StorageUnavailableError:
+            raise
+        except TaskFailedError:
+            return ()
 
     async def _download(self, store: DirectoryStore, url: str) -> Entry:
         async with (

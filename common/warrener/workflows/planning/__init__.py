@@ -4,6 +4,7 @@ definition.py               `WorkflowDefinition`, a workflow that has passed val
 graph.py                    the dependency graph: edges, cycles, and joins that would always be skipped
 map_chains.py               finds the tasks that run for the items of another task
 file_dependencies.py        the dependencies that follow from inputs and outputs
+companions.py               finds the outputs that lie beside the inputs of other jobs, such as indexes
 path_patterns.py            compares paths that contain wildcards and templates
 temporary_outputs.py        checks temporary outputs, and finds their readers
 file_conflicts.py           detects tasks that would write a file while other tasks read or write it

@@ -731,15 +731,17 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
     tasks, specs = [*graph.workflow.tasks], dict[object, dict[str, Json]]()
     for n, task in enumerate(tasks):
         files = graph.files.by_task.get(n, _NO_FILES)
-        fields = {"produced": files.produced, "upstream_outputs": files.upstream_outputs}
+        fields = {
+            name: getattr(files, name) for name in ("produced", "upstream_outputs", "companion_outputs", "notice")
+        }
         if task.for_each and (task.for_each.glob is not None or n in graph.files.by_task):
             key: object = n
         elif any(fields.values()):
             key = (id(task.spec), *fields.values())
         else:
             continue
-        spec = specs.setdefault(key, task.spec | {name: [*paths] for name, paths in fields.items() if paths})
-        tasks[n] = replace(task, spec=spec)
+        added = {name: [*value] if isinstance(value, tuple) else value for name, value in fields.items() if value}
+        tasks[n] = replace(task, spec=specs.setdefault(key, task.spec | added))
     return tasks
 
 

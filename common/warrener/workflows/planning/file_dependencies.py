@@ -31,6 +31,7 @@ from warrener.core.shell_and_paths import is_external_path, normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.validation_messages import ValidationProblem
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, EdgeCondition, JoinMode
+from warrener.workflows.planning.companions import CompanionFinder
 from warrener.workflows.planning.graph import (
     Reachability,
     TaskEdges,
@@ -93,6 +94,10 @@ class TaskFileDependencies:
     """The `writers` without those whose outputs match an input only for some values of their wildcards."""
     upstream_outputs: tuple[str, ...] = ()
     """See `JobSpec.upstream_outputs`."""
+    companion_outputs: tuple[str, ...] = ()
+    """See `JobSpec.companion_outputs`."""
+    notice: str = ""
+    """See `JobSpec.notice`."""
 
 
 class FileDependencies(NamedTuple):
@@ -128,6 +133,10 @@ def infer_file_dependencies(
         message = "too many inputs and outputs may refer to the same files to work out the dependencies between them"
         problems.append(ValidationProblem(("tasks",), f"{message}; give the files of each step their own directory"))
         return FileDependencies({}, needs_params=False)
+    order = _Ancestry([{*needs, *by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)])
+    for n, outputs, notice in CompanionFinder(tasks, known, order.is_before).iter_jobs():
+        result = by_task.setdefault(n, TaskFileDependencies())
+        result.companion_outputs, result.notice = outputs, notice
     return FileDependencies(by_task, matcher.parser.needs_params)
 
 

@@ -95,7 +95,7 @@ def reduce_resources(spec: dict[str, Json], capacity: Mapping[str, int]) -> dict
         for name, amount in reduced.items()
     )
     notice = f"reduced {' and '.join(changes)}, because no more is available on this machine"
-    return spec | {"resources": resources | reduced, "notice": notice}
+    return spec | {"resources": resources | reduced, "notice": "; ".join(filter(None, [spec.get("notice"), notice]))}
 
 
 def validate_resource_limits(

@@ -34,6 +34,7 @@ _MISPLACED_FIELD_MESSAGES = {
         "job": "unknown field 'job'; write shell or argv, and the other fields of the job, directly on the task",
         "setup": "can be set only in the targets file; see `warrener admin get targets`",
         "notice": "cannot be set; use description",
+        "companion_outputs": "cannot be set; Warrener finds the outputs of other tasks",
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         "file_layout": "is set by Warrener; write the names in inputs and outputs",

@@ -214,6 +214,8 @@ LITERAL_FIELDS = {
         "target_options",
         "file_layout",
         "upstream_outputs",
+        "companion_outputs",
+        "notice",
         "workdir",
         "input_mode",
         "function",
@@ -685,6 +687,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """The inputs and named files that another task writes. They are never looked up in the workflow's directory."""
     upstream_outputs: SkipJsonSchema[tuple[str, ...]] = ()
     """Patterns for the outputs of other tasks that an input may include. Source files of that form are left out."""
+    companion_outputs: SkipJsonSchema[tuple[str, ...]] = ()
+    """Patterns for the outputs of other tasks beside an input. Source files of that form are not its companions."""
     outputs: DeclaredFiles = ()
     """The files and directories that are kept when the job has succeeded. The default is whatever it has written."""
     workdir: Workdir | None = None
