@@ -25,6 +25,8 @@ _FIELD_PATTERN = re.compile(r"([^\W\d]\w*)((?:\.\w+|\[[^\[\]]+\])*)")
 _ACCESSOR_PATTERN = re.compile(r"\.(\w+)|\[([^\[\]]+)\]")
 _PROGRAM_PATTERN = re.compile(r"^[ \t]*(?:\w+=\S*[ \t]+)*(?:[\w./-]*/)?([A-Za-z0-9][\w.-]*)", re.MULTILINE | re.ASCII)
 _WORD_PATTERN = re.compile(r"""[^\s'"<>|;&=(),`]+""")
+OPTION_STRING_PATTERN = re.compile(r"\s*--?[^\s-]\S*\s+\S")
+"""Matches the start of text such as `-k 19`, which a program would misread if it got it as one argument."""
 _BRACES_ADVICE = "write {{ and }} for literal braces"
 _HTTP_PREFIXES = ("http://", "https://")
 _UNNAMED_FILES = "files_"
@@ -213,6 +215,13 @@ class FieldBuilder:
             if field not in files and len(named) + (field in self._values) > 1:
                 raise ValueError(f"{{{field}}} is ambiguous; use different names for values, inputs and outputs")
             value = [files[kind][name] for kind, name in named] or _to_plain(self._get_value(field, files), spec)
+            if isinstance(value, str) and OPTION_STRING_PATTERN.match(value):
+                if plain[-1:].isspace() and not spec and isinstance(self._get_value(field), str):
+                    raise ValueError(
+                        f"{{{field}}} is {value!r:.60}, which looks like several arguments but would be passed as one; "
+                        f"pass shlex.split(…) of it to split it, or write {{{field}:s}} to keep it as one word"
+                    )
+                value = [value]
             expressions = [f"{kind}[{quote(name)}]" for kind, name in named] or [_to_expression(value)]
             self.words.update(texts := [str(leaf) for leaf in iter_leaves(value)])
             script += " ".join(f"{{{{ {expression} }}}}" for expression in expressions)

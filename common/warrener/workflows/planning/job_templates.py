@@ -32,7 +32,7 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import Template, compile_template, render_value
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import FileList, FilePattern, TemplateError, TemplateOutputBudget, to_text
-from warrener.workflows.templates.shell_scripts import compile_script
+from warrener.workflows.templates.shell_scripts import build_option_string_error, compile_script, is_option_string
 
 _HOOK_FIELDS: Final = ("before", "after")
 CAPACITY_KEY: Final = "target capacity"
@@ -203,7 +203,7 @@ class JobRenderer:
         if isinstance(value, Mapping):
             return {name: self._render_command_field(item, (*location, name)) for name, item in value.items()}
         if isinstance(value, (list, tuple)):  # These are arguments. A template that gives a list adds all its items.
-            words = (self._render_text(item, (*location, n), self._render_value) for n, item in enumerate(value))
+            words = (self._render_text(item, (*location, n), self._render_argument) for n, item in enumerate(value))
             return list(_flatten(list(words)))
         is_variable = location[0] == "env" and len(location) > 1
         is_hook = location[-1] in _HOOK_FIELDS and not is_variable
@@ -212,6 +212,12 @@ class JobRenderer:
 
     def _render_value(self, text: str) -> Json:
         return compile_template(text).render(self.context, self.budget)
+
+    def _render_argument(self, text: str) -> Json:
+        value, (first, *others) = self._render_value(text), compile_template(text).pieces
+        if not others and not isinstance(first, (str, nodes.Const)) and is_option_string(first, value):
+            raise build_option_string_error(format_name(text), value)
+        return value
 
     def _render_variable(self, text: str) -> Json:
         value = self._render_value(text)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
+import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -220,6 +221,24 @@ def _filter_join(budget: TemplateOutputBudget, value: Json, separator: Json = ""
     return separator_text.join(items)
 
 
+def _filter_prefix(budget: TemplateOutputBudget, value: Json, option: Json) -> FileList:
+    flag, words = _require_string(option, "prefix"), FileList(())
+    for item in value if isinstance(value, (list, tuple)) else [value]:
+        budget.eval_budget.consume(ITEM_COST)
+        text = to_text(item, budget)
+        words.extend(map(budget.consume_text, [flag + text] if flag.endswith("=") else [flag, text]))
+    return words
+
+
+def _filter_split(budget: TemplateOutputBudget, value: Json) -> list[str]:
+    text = budget.consume_text(_require_string(value, "split"))
+    budget.eval_budget.consume(NODE_COST * len(text))  # The lexer takes one character at a time.
+    try:
+        return shlex.split(text)
+    except ValueError as error:
+        raise TemplateError(f"the filter 'split' cannot split {describe_value(text)}: {str(error).lower()}") from None
+
+
 def _filter_replace(budget: TemplateOutputBudget, value: Json, old: Json, new: Json) -> str:
     text, old_text, new_text = (
         _require_string(value, "replace"),
@@ -392,6 +411,9 @@ FILTERS: dict[str, TemplateFilter] = {
     "first": TemplateFilter("first", range(1), lambda _, v: _get_list_end(v, "first", 0)),
     "last": TemplateFilter("last", range(1), lambda _, v: _get_list_end(v, "last", -1)),
     "join": TemplateFilter("join or join(', ')", range(2), _filter_join),
+    "prefix": TemplateFilter("prefix('-I') or prefix('--in=')", range(1, 2), _filter_prefix),
+    "split": TemplateFilter("split, which splits text into words as a shell does", range(1), _filter_split),
+    "quote": TemplateFilter("quote", range(1), lambda b, v: FileList([to_text(v, b)])),
     "lower": TemplateFilter("lower", range(1), lambda b, v: b.consume_text(_require_string(v, "lower").lower())),
     "upper": TemplateFilter("upper", range(1), lambda b, v: b.consume_text(_require_string(v, "upper").upper())),
     "trim": TemplateFilter("trim", range(1), lambda b, v: b.consume_text(_require_string(v, "trim").strip())),

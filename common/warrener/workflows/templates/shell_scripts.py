@@ -16,7 +16,8 @@ from jinja2 import nodes
 
 from warrener.core.caches import cache_by_text
 from warrener.core.json_utils import Json
-from warrener.core.validation_messages import format_name
+from warrener.core.validation_messages import describe_value, format_name
+from warrener.sdk.task_fields import OPTION_STRING_PATTERN
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import (
@@ -58,6 +59,8 @@ class ScriptTemplate:
         for index, (expression, (is_argument, starts_script_file), text) in enumerate(places):
             check_cpu_limit()
             value = evaluate(expression, context, budget)
+            if is_argument and is_option_string(expression, value):
+                raise build_option_string_error(_describe_template(self.source, index, expression.lineno), value)
             values = value if isinstance(value, (list, tuple)) else [value]
             if len(values) != 1 and not is_argument:
                 raise TemplateError(
@@ -81,6 +84,22 @@ class ScriptTemplate:
         script = "".join(parts)
         start = script.find("\n") + 1 if script.startswith("#!") else 0
         return script[:start] + _SORT_BY_CODE_POINT + script[start:] if has_patterns else script
+
+
+def is_option_string(expression: nodes.Expr, value: Json) -> bool:
+    """Return whether the value of a whole argument looks like several. Lists and declared files are never in doubt."""
+    while isinstance(expression, (nodes.Getattr, nodes.Getitem, nodes.Filter)) and expression.node is not None:
+        expression = expression.node
+    is_file = isinstance(expression, nodes.Name) and expression.name in ("inputs", "outputs")
+    return not is_file and isinstance(value, str) and OPTION_STRING_PATTERN.match(value) is not None
+
+
+def build_option_string_error(template: str, value: Json) -> TemplateError:
+    """Return the error for a template for which `is_option_string` is true."""
+    return TemplateError(
+        f"{template} is {describe_value(value)}, which looks like several arguments but would be passed as one; "
+        "add | split to split it, or | quote to keep it as one word"
+    )
 
 
 def _list_written_templates(script: str) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -165,3 +166,26 @@ def test_path_filters_apply_to_lists_and_patterns() -> None:
 )
 def test_json_schema_describes_jobs(task: Any, is_valid: bool) -> None:
     assert Draft202012Validator(build_json_schema()).is_valid({"workflow": "w", "tasks": {"t": task}}) is is_valid
+
+
+@pytest.mark.parametrize(
+    ("expression", "value", "words"),
+    [
+        ("inputs | prefix('-I')", "b c", ["-I", "a", "-I", "-k 1"]),
+        ("params.x | prefix('I=')", "b c", ["I=b c"]),
+        ("params.x | split", "-k 19 -R 'a b' $(x) #*", ["-k", "19", "-R", "a b", "$(x)", "#*"]),
+        ("params.x | split | prefix('-I')", "", []),
+        ("params.x | quote", "-k 19", ["-k 19"]),
+        ("inputs[1] | stem", "", ["-k 1"]),
+    ],
+)
+def test_filters_give_the_same_words_in_shell_and_argv(expression: str, value: str, words: list[str]) -> None:
+    template, task = f"{{{{ {expression} }}}}", {"inputs": ["a", "-k 1"]}
+    assert plan(task | {"argv": ["ls", template]}, x=value).spec["argv"][1:] == words
+    assert shlex.split(plan(task | {"shell": f"ls {template}"}, x=value).spec["argv"][-1])[1:] == words
+
+
+@pytest.mark.parametrize("task", [{"shell": "bwa {{ params.x }}"}, {"argv": ["bwa", "{{ params.x }}"]}])
+def test_option_string_is_not_passed_as_one_word(task: dict[str, Any]) -> None:
+    with pytest.raises(InvalidWorkflowError, match=r"-k 19 -T 200.*add \| split to split it, or \| quote to keep"):
+        plan(task, x="-k 19 -T 200")

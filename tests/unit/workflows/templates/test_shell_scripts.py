@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from tests.support.sampling import case_count
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import build_script_command
+from warrener.sdk.task_fields import OPTION_STRING_PATTERN
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
 from warrener.workflows.templates.shell_scripts import compile_script
@@ -66,7 +67,7 @@ BASH_PLACES = {
 
 @pytest.mark.parametrize(("shebang", "places"), [("", POSIX_PLACES | BASH_PLACES), ("#!/bin/sh\n", POSIX_PLACES)])
 @settings(max_examples=case_count(40), deadline=None)
-@given(value=VALUES)
+@given(value=VALUES.filter(lambda value: not OPTION_STRING_PATTERN.match(value)))
 @example(value="")
 @example(value="2")
 @example(value="*")
