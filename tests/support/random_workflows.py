@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.support.scheduler_harness import call
 from warrener.messages.dispatches import Dispatch
-from warrener.workflows.planning.map_items import ItemFileCursor, ItemFilePage, ReadItemFileSpec
+from warrener.workflows.planning.map_items import ListingCursor, ListingPage, ListingSpec
 
 ITEMS: list[list[int]] = [[1, 2, 3], [], [1]]
 ABORTING_EXIT = 3
@@ -48,10 +48,10 @@ def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
 
     The simulated file named N contains the numbers below N, and a page holds two of them.
     """
-    request = ReadItemFileSpec.model_validate(dispatch.body)
+    request = ListingSpec.model_validate(dispatch.body)
     lines, end = int(request.read), request.item_count + 2
-    following = ItemFileCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
-    return ItemFilePage(items=[*range(lines)][request.item_count : end], next=following).model_dump()
+    following = ListingCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
+    return ListingPage(items=[*range(lines)][request.item_count : end], next=following).model_dump()
 
 
 def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:

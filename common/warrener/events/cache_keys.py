@@ -52,6 +52,7 @@ _PART_BY_FIELD = {
     "kwargs": "arguments",
     "outputs": "declared outputs",
     "temporary": "declared outputs",
+    "optional": "declared outputs",
     "workdir": "working directory",
     "input_mode": "working directory",
 }
@@ -141,7 +142,7 @@ def compute_cache_key(
         values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}
     else:
         key = _render_key(cache["key"], context, unresolved_spec.get("item", {}), eval_budget)
-        values = {"key": key, "declared outputs": [body.get("outputs"), body.get("temporary")]}
+        values = {"key": key, "declared outputs": [*map(body.get, ("outputs", "temporary", "optional"))]}
         if "environment" in body:  # No template can put the installed packages into the key.
             values["environment"] = _get_relevant_value("environment", body["environment"])
         if is_function_job:

@@ -36,7 +36,7 @@ from warrener.messages.run_files import (
 )
 
 JobRequestHandler = Callable[[RunFileRequest], Awaitable[RunFileResponse]]
-"""Answers a request with the action `inputs`, `glob`, `deleted`, `survey` or `clean`, whose layers are complete."""
+"""Answers a request with the action `inputs`, `items`, `deleted`, `survey` or `clean`, whose layers are complete."""
 
 REPLY_INTERVAL_S = 3.0
 """How long a request waits before the response says that the result is still pending."""

@@ -62,6 +62,7 @@ class WorkspacePlan(NamedTuple):
         inputs: The inputs. One with an absolute path is not placed, but is checked when the job has ended.
         outputs: The declared outputs. Without any, a private directory's outputs are whatever the job has written.
         temporary: Those of the outputs that are temporary.
+        optional: Those of the outputs that need not exist.
         input_mode: How large inputs are placed.
         writable: The inputs that are always copies, like those that are also outputs.
         project_dir: The directory in which the job works, unless it has a private one. No input is placed there.
@@ -79,6 +80,7 @@ class WorkspacePlan(NamedTuple):
     support: Sequence[Entry] = ()
     context: str = ""
     writable: Sequence[str] = ()
+    optional: Sequence[str] = ()
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
@@ -416,7 +418,7 @@ class _OutputScan:
             self._scan_project()
         else:
             self._scan_private_dir()
-        for pattern in self._plan.outputs:
+        for pattern in (pattern for pattern in self._plan.outputs if pattern not in self._plan.optional):
             if not any(entry.kind != "removed" and is_selected(entry.path, pattern) for entry in self._entries):
                 raise TaskFailedError(
                     FailureCause.ERROR, f"the command succeeded, but its output {pattern} does not exist"

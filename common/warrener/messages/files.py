@@ -40,6 +40,7 @@ class Layer(NamedTuple):
 
 
 _MAX_WRITTEN_LENGTH = 10_000
+MAX_FOUND_LENGTH = 400_000
 
 
 class TaskFiles(NamedTuple):
@@ -51,6 +52,7 @@ class TaskFiles(NamedTuple):
         inputs: The digest of the manifest of its inputs. It is empty if there are none.
         input_digest: The `InputDigests.digest` of what the job got.
         written: The first paths that a function has written in the workflow's directory, one on each line.
+        found: Those of its optional outputs and the files of its splits that exist, one on each line.
     """
 
     outputs: _OptionalDigest = ""
@@ -58,11 +60,17 @@ class TaskFiles(NamedTuple):
     inputs: _OptionalDigest = ""
     input_digest: _ShortDigest = ""
     written: Annotated[str, Field(max_length=_MAX_WRITTEN_LENGTH)] = ""
+    found: Annotated[str, Field(max_length=MAX_FOUND_LENGTH)] = ""
+
+    @property
+    def found_paths(self) -> list[str]:
+        """The lines of `found`."""
+        return self.found.split("\n") if self.found else []
 
     @property
     def text(self) -> str:
         """The form in which the database keeps this."""
-        return json.dumps(self if self.written else self[:-1], separators=(",", ":"))
+        return json.dumps(self if self.written or self.found else self[:-2], separators=(",", ":"))
 
 
 def parse_task_files(text: str | None) -> TaskFiles:

@@ -18,7 +18,7 @@ PAGE_ENTRIES = 500
 LISTED_FILE_BYTES = 120
 """The size of a `ListedFile` in a page, without its path."""
 MAX_LISTED_PATHS = 20
-MAX_DRY_RUN_TASKS = 20_000
+MAX_DRY_RUN_TASKS = 250_000
 """The maximum number of tasks and items in a dry run."""
 MAX_CLEANED_RUNS = 20_000
 """The maximum number of runs whose directories one cleanup of a site considers."""
@@ -63,7 +63,7 @@ class RunFileRequest(MessageBody):
     - `view` makes the directory of `run` show the files of `layers`.
     - `list` returns a page of the files in each of `layers`, which may also be manifests of inputs.
     - `inputs` answers the first few `queries`.
-    - `glob` lists the items of a map.
+    - `items` returns a page of the glob or the files that list the items of a map.
     - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
     - `survey` lists the runs that have directories at the worker's site or on its job host.
     - `clean` deletes what `cleanup` allows.
@@ -75,7 +75,7 @@ class RunFileRequest(MessageBody):
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
-    action: Literal["read", "view", "list", "inputs", "glob", "deleted", "survey", "clean", "remember"]
+    action: Literal["read", "view", "list", "inputs", "items", "deleted", "survey", "clean", "remember"]
     run: RunIdText | None = None
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
@@ -84,8 +84,8 @@ class RunFileRequest(MessageBody):
     path: _Path = ""
     start: int = Field(default=0, ge=0, le=2**50)
     queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
-    glob: dict[str, Json] | None = None
-    """A `GlobListingSpec`."""
+    listing: dict[str, Json] | None = None
+    """A `ListingSpec`."""
     code_address: UploadDownloadLink | None = None
     cleanup: CleanupOrder | None = None
 
@@ -162,4 +162,5 @@ class RunFileResponse(MessageBody):
     """What a cleanup could not delete."""
     tasks: list[LayerTask] = Field(default=[], max_length=MAX_DRY_RUN_TASKS)
     """The tasks of the layers whose manifests, or whose temporary outputs, are missing."""
-    items: list[Json] | None = Field(default=None, max_length=MAX_DRY_RUN_TASKS + 1)
+    page: dict[str, Json] | None = None
+    """A `ListingPage`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from graphlib import TopologicalSorter
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -11,8 +11,8 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 from warrener.messages.files import Layer, parse_task_files
-from warrener.scheduling.joins import ON_EACH, EdgeCondition
-from warrener.workflows.planning.map_items import list_followed_maps
+from warrener.scheduling.joins import ON_EACH, ON_FINISHED, EdgeCondition
+from warrener.workflows.planning.map_items import list_links
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
@@ -20,10 +20,12 @@ if TYPE_CHECKING:
 
 Edge = tuple[int, int, EdgeCondition | None]
 """The upstream task, the dependent task, and the condition."""
+ItemNeeds = Callable[[int, int], Sequence[Sequence[int]]]
+"""Returns the `MapItem.needs` for the number of a map and the index of an item."""
 
 
 class UpstreamTask(NamedTuple):
-    """A task whose outputs another one gets. Unless `is_whole`, each item of that gets only those of the same item."""
+    """A task whose outputs another one gets. Unless `is_whole`, an item gets only those of the items that it needs."""
 
     n: int
     is_whole: bool
@@ -47,14 +49,12 @@ class DependencyGraph:
         self, tasks: Mapping[int, Mapping[str, Json]], edges: Iterable[Edge], final_tasks: Collection[int]
     ) -> None:
         self.needs: dict[int, dict[int, bool]] = {n: {} for n in sorted(tasks)}
-        """The upstream tasks of each task, each with whether it is followed item by item."""
+        """The upstream tasks of each task, each with whether its items need only some of the upstream items."""
+        self.links = {n: [link.n for link in list_links(fields)] for n, fields in tasks.items() if "links" in fields}
+        """The tasks that the `needs` of a map's items refer to."""
         for upstream, n, condition in sorted(edges, key=lambda edge: edge[:2]):
             if n in tasks and upstream in tasks:
-                self.needs[n][upstream] = condition == ON_EACH
-        for n, fields in tasks.items():  # Such a map needs no edge of its own if another one already orders it.
-            for link in list_followed_maps(fields):
-                if link["of"] in tasks:
-                    self.needs[n].setdefault(link["of"], True)
+                self.needs[n][upstream] = condition in (ON_EACH, ON_FINISHED) and upstream in self.links.get(n, ())
         self._final_tasks, self.maps = set(final_tasks), {n for n, fields in tasks.items() if fields}
         order = sorted(TopologicalSorter(self.needs).static_order(), key=self._final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
@@ -80,6 +80,21 @@ class DependencyGraph:
                 is_whole[n] = whole
                 pending += ((need, whole or not is_each) for need, is_each in self.needs[n].items())
         return [UpstreamTask(n, is_whole[n], n in direct) for n in sorted(is_whole, key=self.positions.__getitem__)]
+
+    def list_needed_items(self, task: int, index: int, get_needs: ItemNeeds) -> dict[int, Sequence[int]]:
+        """Return the indexes of the items from which an item has an edge, by map, unless it needs that whole map."""
+        linked = zip(self.links[task], get_needs(task, index), strict=False) if task in self.links else ()
+        return {n: indexes for n, indexes in linked if self.needs[task].get(n)}
+
+    def list_upstream_items(self, task: int, index: int, get_needs: ItemNeeds) -> dict[int, list[int]]:
+        """Like `list_needed_items`, but with the items that those need in turn."""
+        found: dict[int, set[int]] = {}
+        pending = [(task, index)]
+        while pending:
+            for n, indexes in self.list_needed_items(*pending.pop(), get_needs).items():
+                pending += ((n, new) for new in indexes if new not in found.get(n, ()))
+                found.setdefault(n, set()).update(indexes)
+        return {n: sorted(indexes) for n, indexes in found.items()}
 
 
 def list_run_layers(tx: Transaction, run: RunId) -> list[Layer]:

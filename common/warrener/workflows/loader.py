@@ -10,14 +10,11 @@ so that `1.10` does not become `1.1`.
 
 A workflow can reference files in its directory. Their contents are embedded in the definition:
 
-    for_each: {lines: days.txt}           each line is an item, as a string
-    for_each: {json_lines: cities.jsonl}  each line is an item, as JSON
     workflows: {clean: clean.yaml}        the file is a sub-workflow
     conda: environment.yml                the file lists a job's packages, as it can for `pip`
 
 The client that submits the workflow reads these files, and only from within the workflow's directory, because the
-workflow may be untrusted. `embedded_files.py` detects later edits. A file with `made_by` does not exist yet at
-submission, and is handled by `warrener.workflows.planning.map_items`.
+workflow may be untrusted. `embedded_files.py` detects later edits.
 """
 
 from __future__ import annotations
@@ -35,7 +32,7 @@ from typing import Any
 import yaml
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json
 from warrener.core.validation_messages import (
     MAX_DEPTH,
     JsonPath,
@@ -53,9 +50,7 @@ from warrener.workflows.sources import find_source_paths
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS
 from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener.workflows.spec.workflow import get_size_error
-from warrener.workflows.templates import TEMPLATE_OPEN
 
-ITEM_FILE_FIELDS = ("lines", "json_lines")
 """The `for_each` fields that refer to a file."""
 WorkflowLoader = Callable[[str], Json]
 
@@ -78,8 +73,7 @@ def inline_files(
                 for name, body in workflows.items()
             },
         }
-    lists = dict(_inline_item_files(definition.get("tasks"), directory, problems))
-    return definition if not lists else {**definition, "tasks": {**definition["tasks"], **lists}}
+    return definition
 
 
 def inline_software_files(
@@ -111,42 +105,6 @@ def _reject_nested_file(name: str, path: JsonPath, problems: list[ValidationProb
         )
     )
     return {}
-
-
-def _inline_item_files(
-    tasks: Any, directory: ConfinedFileReader, problems: list[ValidationProblem]
-) -> Iterator[tuple[str, Json]]:
-    """Yield each task whose `for_each` names a file, with the file's lines embedded as its list of items."""
-    for name, task in tasks.items() if isinstance(tasks, dict) else ():
-        for_each = task.get("for_each") if isinstance(task, dict) else None
-        if not isinstance(for_each, dict) or "over" in for_each or "made_by" in for_each:
-            continue
-        kind = next((kind for kind in ITEM_FILE_FIELDS if isinstance(for_each.get(kind), str)), None)
-        if kind is None:
-            continue
-        items = list(_read_items(directory, for_each[kind], kind, ("tasks", name, "for_each", kind), problems))
-        rest: Mapping[str, Json] = {field: value for field, value in for_each.items() if field != kind}
-        literal = {"literal": True} if TEMPLATE_OPEN in dump_json(items) else {}
-        yield name, {**task, "for_each": {**rest, "over": items, **literal}}
-
-
-def _read_items(
-    directory: ConfinedFileReader, file: str, kind: str, path: JsonPath, problems: list[ValidationProblem]
-) -> Iterator[Json]:
-    """Yield the items in a file. Blank lines are skipped."""
-    try:
-        lines = directory.read(file).split("\n")
-    except UnreadableFileError as error:
-        problems.append(ValidationProblem(path, str(error)))
-        return
-    for number, line in enumerate(lines, start=1):
-        if not line.strip():
-            continue
-        try:
-            yield line if kind == "lines" else json.loads(line)
-        except (ValueError, RecursionError) as error:
-            problems.append(ValidationProblem(path, f"{file}, line {number} is not JSON: {error}"))
-            return
 
 
 _UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")

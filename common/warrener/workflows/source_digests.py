@@ -1,4 +1,4 @@
-"""Identifies what a stage task, or the reader of a glob, gets from local files and from buckets.
+"""Identifies what a stage task, or the reader of a map's items, gets from local files and from buckets.
 
 The task records this digest, as a job records that of its inputs. Reruns and linked runs ask for the current one.
 Files on other hosts are not examined, because that could need a login or a download. A glob on a target is listed.
@@ -19,16 +19,17 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.fs.threads import run_in_thread
 from warrener.transfers.base import ObjectStoreTransfer, is_object_url
-from warrener.workflows.glob_items import list_glob_items, list_url_glob_items
+from warrener.workflows.item_sources import list_glob_items, list_url_glob_items, read_source_file
 from warrener.workflows.job_inputs import SourceReader, match_source_paths
-from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.planning.map_items import ItemSourceSpec
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 
 
 def list_sources(body: Mapping[str, Json]) -> list[str]:
-    """Return the glob, or the URLs, that the digest for the spec of a stage task covers."""
-    if body.get("glob"):
-        return [body["glob"]["pattern"]]
+    """Return the glob, the files or the URLs that the digest for the spec of a stage task covers."""
+    if source := body.get("source"):
+        files = [name for n, name in enumerate(source.get("files", ())) if n not in source.get("produced", ())]
+        return [source["pattern"]] if "pattern" in source else files
     urls = (item["from"] for item in body.get("items", ()))
     return [url for url in urls if url.startswith("file:") or (is_url(url) and is_object_url(url))]
 
@@ -37,7 +38,7 @@ async def hash_sources(
     body: Mapping[str, Json],
     reader: SourceReader,
     get_object_store: Callable[[str], ObjectStoreTransfer],
-    list_remote: Callable[[GlobListingSpec], Awaitable[dict[str, Json] | None]],
+    list_remote: Callable[[ItemSourceSpec], Awaitable[dict[str, Json] | None]],
 ) -> str:
     """Return the digest for the spec of a stage task, or an empty string if the task has no such sources.
 
@@ -47,9 +48,11 @@ async def hash_sources(
     for source in list_sources(body):
         versions.append(None)
         with suppress(TaskFailedError, OSError):  # The task itself reports this, unless upstream outputs match.
-            if body.get("glob"):
-                glob = GlobListingSpec.model_validate(body["glob"])
-                if is_url(source):
+            if body.get("source"):
+                glob = ItemSourceSpec.model_validate(body["source"])
+                if glob.files:
+                    versions.append(await run_in_thread(read_source_file, glob, source, reader.access))
+                elif is_url(source):
                     versions += await list_url_glob_items(glob, get_object_store(source))
                 elif remote := await list_remote(glob):
                     versions += remote

@@ -9,8 +9,9 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from graphlib import TopologicalSorter
 from itertools import islice
 from pathlib import Path
@@ -27,20 +28,31 @@ from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, Validation
 from warrener.core.yaml_shorthands import ensure_list
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.files.manifest import Entry, FileView, has_overlap
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.command_words import CommandWord
-from warrener.workflows.glob_items import UnusableNameError, list_glob_items
+from warrener.workflows.item_sources import InvalidItemsError, list_glob_items, read_source_file
 from warrener.workflows.job_inputs import InputResolver, SourceReader, match_source_paths, suggest_path
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.map_items import GlobListingSpec, bind_item
+from warrener.workflows.planning.item_builder import LinkedItems, build_items, finish, iter_input_paths
+from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, OutputIndex, list_variables
+from warrener.workflows.planning.map_items import (
+    ItemSourceSpec,
+    MapItem,
+    build_listing,
+    get_item_fields,
+    list_links,
+    parse_item_chunk,
+)
 from warrener.workflows.planning.path_patterns import PathIndex, PathParser, compare_paths, to_stars
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
-from warrener.workflows.planning.unresolved_spec import render_spec
+from warrener.workflows.planning.unresolved_spec import build_context, render_spec
 from warrener.workflows.spec.directory import get_glob_path, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import is_glob, to_star_pattern
 from warrener.workflows.spec.job_files import flatten_files, list_file_locations, list_paths
 from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec, is_job
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.filters import TemplateCostBudget
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError
 
 _RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
 _OWN_FILES = LocalAccess(trusts_workflows=True)
@@ -160,12 +172,12 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
     tasks = [task for body in bodies if isinstance(body.get("tasks"), dict) for task in body["tasks"].values()]
     jobs = {repr(task | {"needs": None}): task for task in tasks if isinstance(task, dict) and is_job(task)}.values()
     words = {word for job in jobs for word in iter_mentioned_paths(job)}
-    globs = map(get_glob_path, filter(None, map(_get_written_glob, tasks)))
-    words.update(CommandWord(glob) for glob in globs if not glob.startswith("/"))
+    globs = map(get_glob_path, (text for task in tasks for text in _list_written_sources(task)))
+    words.update(CommandWord(glob) for glob in globs if glob.strip("*/") and not glob.startswith("/"))
     stages = [task["stage"] for task in tasks if isinstance(task, dict) and isinstance(task.get("stage"), list)]
     staged = [item.get("to") for items in stages for item in items if isinstance(item, dict)]
     written = [*(path for job in jobs for path in list_paths(job.get("outputs"))), *staged]
-    not_sources = [normalize_path(to_wildcards(path)) for path in written if isinstance(path, str)]
+    not_sources = [get_glob_path(path) for path in written if isinstance(path, str)]
     not_sources += [name for job in jobs if isinstance(job.get("files"), dict) for name in job["files"]]
     index, found = PathIndex([*filter(None, not_sources), "results", ".warrener"]), set[str]()
     for word in words:
@@ -176,11 +188,16 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
     return sorted(found)
 
 
-def _get_written_glob(task: Json) -> str | None:
-    """Return the glob in the `for_each` of a task as it is written, which need not be valid."""
+def _list_written_sources(task: Json) -> list[str]:
+    """Return the glob or the files in the `for_each` of a task as it is written, which need not be valid."""
     for_each = task.get("for_each") if isinstance(task, dict) else None
-    text = for_each.get("over") if isinstance(for_each, dict) else for_each
-    return text if isinstance(text, str) and text.isprintable() and is_glob(text) else None
+    fields = for_each if isinstance(for_each, dict) else {"over": for_each}
+    texts = ((name, text) for name in ("table", "lines", "json_lines") for text in list_paths(fields.get(name)))
+    return [
+        text
+        for name, text in (("over", fields.get("over")), *texts)
+        if isinstance(text, str) and text.isprintable() and (name != "over" or is_glob(text))
+    ]
 
 
 class DirectoryUse(NamedTuple):
@@ -253,6 +270,7 @@ class _KnownRun:
         templates: The tasks, with their templates not rendered.
         preceded: The numbers of the tasks before which a file may appear that no task declares.
         optional: The numbers of the tasks that a condition may skip.
+        items: The items of the maps, and of the tasks that gather. A value that is not known yet is `UNKNOWN`.
     """
 
     def __init__(
@@ -264,13 +282,18 @@ class _KnownRun:
         self._known: dict[str, Json] | None = None
         self._planning_problems: list[ValidationProblem] = []
         with suppress(InvalidWorkflowError):  # Invalid parameters are reported at submission.
-            if params is not None and any(self._reads_files(task) for task in self.templates):
+            if params is not None and (
+                any(map(self._reads_files, self.templates))
+                or any(map(_list_written_sources, definition.definition["tasks"].values()))
+            ):
                 plan = definition.plan(
                     params, run=RunAttributes(id="0" * 16, owner=""), problems=self._planning_problems
                 )
                 self._planned, self._known = plan.tasks, {"params": plan.params, "run": {}}
         self._parser = PathParser(self._known)
-        self._items: dict[int, list[Json]] = {}
+        self.items: dict[int, list[MapItem]] = {}
+        self._partial: set[int] = set()
+        self._item_problems: list[ValidationProblem] = []
         self.preceded, self.optional = set[int](), set[int]()
         self._follow_dependencies(is_preceded=is_preceded)
 
@@ -291,32 +314,70 @@ class _KnownRun:
             has_condition = "when" in written if self._known is None else _has_open_condition(task)
             if has_condition or task.kind is TaskKind.SWITCH or not self.optional.isdisjoint(task.needs):
                 self.optional.add(n)
+            if self._known is not None and task.is_unresolved and get_item_fields(task.spec):
+                self._build_items(task)
+
+    def _build_items(self, task: TaskPlan) -> None:
+        fields = get_item_fields(task.spec)
+        links = list_links(fields)
+        linked = [
+            LinkedItems(self.items[link.n], (), link.n in self._partial) if link.is_map else LinkedItems()
+            for link in links
+        ]
+        self.items[task.n] = [MapItem("", {})]
+        try:
+            listed, is_complete = self._list_source(task)
+            if not is_complete or any(link.splits or link.n in self._partial for link in links):
+                self._partial.add(task.n)
+            builder = build_items(task.spec, {}, linked, listed=listed, is_partial=task.n in self._partial)
+            self.items[task.n] = finish(builder)
+        except (TemplateError, InvalidItemsError) as error:
+            self._partial.add(task.n)
+            is_certain = not (task.n in self.preceded or task.n in self.optional or self._item_problems)
+            if is_certain and not _RUN_FIELD_PATTERN.search(task.spec_json):
+                field = "for_each" if "for_each" in self._definition.definition["tasks"][task.name] else "inputs"
+                self._item_problems.append(ValidationProblem((*self._prefix, "tasks", task.name, field), str(error)))
+
+    def _list_source(self, task: TaskPlan) -> tuple[Iterable[Json] | None, bool]:
+        """Return what is known of the `listed` for `build_items`, and whether that is all."""
+        fields = get_item_fields(task.spec)
+        if "size" in fields:
+            return (item for _, chunk in task.items for item in parse_item_chunk(chunk)), True
+        if "source" not in fields:
+            return None, fields.keys().isdisjoint(("over", "matrix"))
+        with_upstream = task.n in self.preceded
+        try:
+            if (source := self._get_source(task.n)) is None or (with_upstream and source.in_run and not source.files):
+                return None, False
+            if not source.files:  # Upstream tasks may add matches to those in the workflow's directory.
+                return [*list_glob_items(source, None, _OWN_FILES).values()], not source.in_run
+            names = [name for n, name in enumerate(source.files) if n not in source.produced]
+            texts = [(name, read_source_file(source, name, _OWN_FILES)) for name in names]
+        except InvalidItemsError:
+            raise
+        except (TaskFailedError, OSError):
+            return None, False
+        return texts or None, not (source.produced or with_upstream)
 
     def list_items(self, n: int) -> list[Mapping[str, Json]]:
-        """Return the item variables for each instance of a task. One without any stands for the unknown ones."""
-        task = self._planned[n]
-        fields = task.spec.get("for_each") if task.is_unresolved and self._known is not None else None
-        if fields is None:
-            return [{}]
-        first = n
-        while "of" in self._planned[first].spec["for_each"]:
-            first = self._planned[first].spec["for_each"]["of"]
-        glob = self._get_glob(first)
-        if first not in self._items:
-            self._items[first] = [item for _, chunk in self._planned[first].items for item in json.loads(chunk)]
-            if glob is not None and (not glob.in_run or (glob.directory and first not in self.preceded)):
-                with suppress(TaskFailedError, OSError):
-                    self._items[first] = [*list_glob_items(glob, None, _OWN_FILES).values()]
-        items: list[Mapping[str, Json]] = [bind_item(fields, item) for item in self._items[first]]
-        # Upstream tasks may add matches to those in the workflow's directory.
-        return [*items, {}] if not items or (glob is not None and glob.in_run) else items
+        """Return the known variables for each instance of a task. One without any stands for the unknown ones."""
+        found: list[Mapping[str, Json]] = []
+        for item in (item for item in self.items.get(n, ()) if not item.is_skipped):
+            gathered = {
+                text: [file.values for file in files]
+                for text, files in item.files.items()
+                if not files or files[0].values
+            }
+            variables = {name: value for name, value in item.variables.items() if value != UNKNOWN}
+            found.append(build_context({"known": {}, "gathered": gathered}, {}, variables))
+        return [*found, {}] if not found or n in self._partial else found
 
-    def _get_glob(self, n: int) -> GlobListingSpec | None:
+    def _get_source(self, n: int) -> ItemSourceSpec | None:
         task = self._planned[n]
-        fields = task.spec.get("for_each", {}).get("glob") if task.is_unresolved and self._known is not None else None
-        if fields is None or not isinstance(pattern := next(iter(self._parser.render(fields["pattern"], {})), ()), str):
-            return None
-        return GlobListingSpec.model_validate({**fields, "pattern": pattern})
+        with suppress(TemplateError):
+            if self._known is not None and task.is_unresolved and "source" in get_item_fields(task.spec):
+                return build_listing(task.spec, self._known).source
+        return None
 
     def render(self, task: TaskPlan, item: Mapping[str, Json]) -> dict[str, Json]:
         """Return the spec of a task as far as it can be rendered, or else unrendered."""
@@ -330,15 +391,17 @@ class _KnownRun:
     def iter_copied_and_listed_paths(self) -> Iterator[str]:
         """Yield the local paths or patterns that stage tasks copy from, and that maps list."""
         for task in self.templates:
-            if (glob := self._get_glob(task.n)) is not None and (glob.directory or not glob.in_run):
-                yield to_star_pattern(glob.pattern)
-            elif glob is None and (text := _get_written_glob(self._definition.definition["tasks"].get(task.name))):
-                yield from filter(lambda path: path.strip("*/") and path[0] != "/", [get_glob_path(text)])
+            if (source := self._get_source(task.n)) is None:
+                paths = map(get_glob_path, _list_written_sources(self._definition.definition["tasks"].get(task.name)))
+                yield from (path for path in paths if path.strip("*/") and path[0] != "/")
+            elif source.directory or not source.in_run:
+                yield from _list_source_paths(source)
+            yield from (name for _, name, _ in self._iter_inputs(task) if task.n in self._partial and "*" not in name)
             for item in self.list_items(task.n) if task.kind is TaskKind.STAGE else ():
                 transfers = self.render(task, item).get("items", ())
                 urls = (str(transfer.get("from")) for transfer in transfers if isinstance(transfer, dict))
-                paths = (unquote(url[5:].removeprefix("//localhost")) for url in urls if url.startswith("file:"))
-                yield from (path for path in map(to_wildcards, paths) if path.strip("*/"))
+                local = (unquote(url[5:].removeprefix("//localhost")) for url in urls if url.startswith("file:"))
+                yield from (path for path in map(to_wildcards, local) if path.strip("*/"))
 
     def iter_open_paths(self, job: TaskPlan) -> Iterator[str]:
         """Yield the patterns for a job's source files, with `*` for each value that is not known before the run."""
@@ -360,7 +423,7 @@ class _KnownRun:
             yield from (
                 () if _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)) else self._planning_problems
             )
-        yield from self._find_unusable_names()
+        yield from self._item_problems
         directory = self._definition.directory
         outputs = [
             (task.n, pattern)
@@ -371,24 +434,49 @@ class _KnownRun:
         index, writers = PathIndex(pattern for _, pattern in outputs), dict[object, set[int]]()
         for n, pattern in outputs:
             writers.setdefault(pattern, set()).add(n)
-        checked, matched, missing = set[str](), set[JsonPath](), list[tuple[JsonPath, str]]()
-        for n, location, name in self._iter_inputs():
-            if is_url(name) or n in self.preceded or n in self.optional or len(missing) > MAX_PROBLEMS:
-                continue
-            is_local = directory or name.startswith("/")
-            if name in checked or (is_local and match_source_paths(Path(directory or "/"), name)):
-                checked.add(name)
-                matched.add(location)
-            elif not (
-                has_overlap(uploaded, [name])
-                or any(writers[other] != {n} and compare_paths(name, other) for other in index.iter_candidates(name))
-                or (name.startswith("/") and (is_remote or self._may_exist_only_on_workers(name)))
+        checked, matched, missing = set[tuple[int, str]](), set[JsonPath](), list[tuple[JsonPath, str, str]]()
+        for task in (task for task in self.templates if task.n not in self.preceded and task.n not in self.optional):
+            for location, name, origin in self._iter_inputs(task):
+                if is_url(name) or (task.n, name) in checked or len(missing) > MAX_PROBLEMS:
+                    continue
+                checked.add((task.n, name))
+                if origin and (writer := self._find_unordered_writer(task.n, name)):
+                    message = f"{origin}: {name} is an output of '{writer}'; to wait for it, add needs: [{writer}]"
+                    yield ValidationProblem((*self._prefix, *location), message)
+                    break
+                if (directory or name.startswith("/")) and match_source_paths(Path(directory or "/"), name):
+                    matched.add(location)
+                elif not (
+                    has_overlap(uploaded, [name])
+                    or any(writers[one] != {task.n} and compare_paths(name, one) for one in index.iter_candidates(name))
+                    or (name.startswith("/") and (is_remote or self._may_exist_only_on_workers(name)))
+                ):
+                    missing.append((location, name, origin))
+        for location, name, origin in missing:
+            # An entry that names an existing file for another item is not misspelled, but a cell may be.
+            message = _describe_missing(name, directory, suggest=bool(origin) or location not in matched)
+            yield ValidationProblem((*self._prefix, *location), f"{origin}: {message}" if origin else message)
+
+    def _find_unordered_writer(self, n: int, name: str) -> str | None:
+        """Return a task that writes a path at any time relative to this one. A cell alone creates no dependency."""
+        for writer in self._known_outputs.find(name):
+            if not any(
+                a in find_downstream({b}, lambda m: self._planned[m].needs) for a, b in ((writer, n), (n, writer))
             ):
-                missing += [] if (location, name) in missing else [(location, name)]
-        for location, name in missing:
-            # An entry that names an existing file for another item is not misspelled.
-            message = _describe_missing(name, directory, suggest=location not in matched)
-            yield ValidationProblem((*self._prefix, *location), message)
+                return self._planned[writer].name
+        return None
+
+    @cached_property
+    def _known_outputs(self) -> OutputIndex:
+        index = OutputIndex()
+        for task in self.templates:
+            paths = [
+                path for text in _list_outputs(task) for path in self._parser.parse(text, None) if isinstance(path, str)
+            ]
+            index.add(
+                task.n, [*paths, *(p for item in self.items.get(task.n, ()) for p in item.outputs if "*" not in p)]
+            )
+        return index
 
     def iter_publish_urls(self) -> Iterator[str]:
         """Yield the destination of `publish` if it is a URL, with `*` for each unknown value."""
@@ -396,33 +484,29 @@ class _KnownRun:
             if task.kind is TaskKind.STAGE and (publish := task.spec.get("publish")):
                 yield from filter(is_url, map(to_stars, self._parser.render(publish.get("to", ""), {})))
 
-    def _find_unusable_names(self) -> Iterator[ValidationProblem]:
-        """Yield a problem for each glob of a map that matches a file whose name cannot be an item."""
-        for task in self.templates:
-            glob = None if task.n in self.preceded or task.n in self.optional else self._get_glob(task.n)
-            try:
-                if glob is not None and not glob.in_run:
-                    list_glob_items(glob, None, _OWN_FILES)
-            except UnusableNameError as error:
-                yield ValidationProblem((*self._prefix, "tasks", task.name, "for_each"), str(error))
-            except (TaskFailedError, OSError):
+    def _iter_inputs(self, task: TaskPlan) -> Iterator[tuple[JsonPath, str, str]]:
+        """Yield the location of each input in the definition, a path that it gives, and the line that names that."""
+        if (source := self._get_source(task.n)) is not None:
+            yield from ((("tasks", task.name, "for_each"), path, "") for path in _list_source_paths(source))
+        if task.kind is not TaskKind.JOB or not task.spec.get("inputs"):
+            return
+        written = flatten_files(self._definition.definition["tasks"][task.name])
+        for location, text in zip(list_file_locations(written, "inputs"), task.spec["inputs"], strict=True):
+            if text in task.spec.get("produced", ()):
                 continue
-
-    def _iter_inputs(self) -> Iterator[tuple[int, JsonPath, str]]:
-        """Yield the number of a task, the location of one of its inputs in the definition, and a path that it gives."""
-        for task in self.templates:
-            if (glob := self._get_glob(task.n)) is not None:
-                yield task.n, ("tasks", task.name, "for_each"), normalize_path(to_star_pattern(glob.pattern))
-            if task.kind is not TaskKind.JOB or not task.spec.get("inputs"):
-                continue
-            produced = task.spec.get("produced", ())
-            written = flatten_files(self._definition.definition["tasks"][task.name])
-            for location, text in zip(list_file_locations(written, "inputs"), task.spec["inputs"], strict=True):
-                for item in [] if text in produced else self.list_items(task.n) if TEMPLATE_OPEN in text else [{}]:
-                    self._parser.eval_budget = TemplateCostBudget()
-                    for name in self._parser.render(text, item):
-                        if isinstance(name, str) and name and name not in task.spec.get("files", ()):
-                            yield task.n, (*task.spec_path, *location), name
+            if list_variables(text):
+                path, items = ItemPath(text, self._known or {}), self.items.get(task.n, ())
+                found = [
+                    one
+                    for item in items
+                    for one in iter_input_paths(item, path)
+                    if one[0].count("*") <= text.count("*")
+                ]
+            else:
+                self._parser.eval_budget = TemplateCostBudget()
+                found = [(name, "") for name in self._parser.render(text, {}) if isinstance(name, str)]
+            inline = task.spec.get("files", ())
+            yield from (((*task.spec_path, *location), name, at) for name, at in found if name and name not in inline)
 
     def _may_exist_only_on_workers(self, name: str) -> bool:
         """Return whether an absolute path may be on a file system that the workers have and this host does not."""
@@ -430,8 +514,17 @@ class _KnownRun:
         return not shares_files and not Path(name.partition("*")[0].rpartition("/")[0] or "/").is_dir()
 
 
+def _list_source_paths(source: ItemSourceSpec) -> list[str]:
+    files = [name for n, name in enumerate(source.files) if n not in source.produced]
+    return files if source.files else [normalize_path(to_star_pattern(source.pattern))]
+
+
 def _has_open_condition(task: TaskPlan) -> bool:
-    return task.is_unresolved and ("when" in task.spec or "when" in task.spec.get("for_each", ()))
+    """Return whether a task has a `when` that is not decided. That of a table's rows is, unless it uses results."""
+    fields = task.spec.get("for_each", {}) if task.is_unresolved else {}
+    if "when" in fields:
+        return "table" not in fields or compile_expression(fields["when"]).references.is_deferred
+    return task.is_unresolved and "when" in task.spec
 
 
 def may_create_any_file(task: TaskPlan) -> bool:

@@ -270,7 +270,9 @@ class StubbingJobExecutor(JobExecutor):
             return await super()._execute_job(assignment)
         dispatch, spec = assignment.dispatch, assignment.parse_spec(JobSpec)
         # A stub writes to an empty private directory. It reads its inputs elsewhere, and they need not exist.
-        empty = JobSpec(argv=("true",), outputs=spec.outputs).model_copy(update={"temporary": spec.temporary})
+        empty = JobSpec(argv=("true",), outputs=spec.outputs).model_copy(
+            update={"temporary": spec.temporary, "optional": spec.optional}
+        )
         alone = replace(assignment, dispatch=dispatch.model_copy(update={"layers": []}))
         await self._files.stage(alone, empty, {}, lambda _: None)
         directory, files = self._files.get_job_dir(dispatch, empty), self._files.open(dispatch)

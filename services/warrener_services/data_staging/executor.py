@@ -50,15 +50,14 @@ from warrener.transfers.directory_listing import NoMatchError, get_base_dir, joi
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflows.glob_items import list_remote_glob_items
+from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
-from warrener.workflows.planning.map_items import ReadItemFileSpec
+from warrener.workflows.planning.map_items import ListingSpec
 from warrener.workflows.published_outputs import PublishResult, describe_publication
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
-from warrener_services.data_staging.item_readers import list_glob_page, read_file_page
 from warrener_services.data_staging.job_host import (
     copy_into_host_store,
     find_host_stores,
@@ -218,12 +217,12 @@ class StageExecutor:
     async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
         dispatch, report_wait = assignment.dispatch, partial(_report_wait, assignment)
         load_upstream = partial(run.files.load, dispatch.layers)
-        if {"glob", "read"} & dispatch.body.keys():
-            listing, upstream = assignment.parse_spec(ReadItemFileSpec), await load_upstream()
-            if listing.glob is None:
-                return (await read_file_page(listing, upstream, run)).model_dump()
-            upload = await run.files.load_upload(listing.glob.code)
-            page = await list_glob_page(listing, upstream, self._transfers, assignment.site, upload, report_wait)
+        if "source" in dispatch.body:
+            access = await run_in_thread(LocalAccess.from_settings, self._settings)
+            page = await read_page(
+                assignment.parse_spec(ListingSpec), run.files, dispatch.layers, access,
+                get_object_store=self._transfers.get_object_store, site=assignment.site, report_wait=report_wait,
+            )  # fmt: skip
             return page.model_dump()
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:

@@ -13,7 +13,7 @@ import json
 import re
 import sys
 from bisect import bisect_left, insort
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -57,13 +57,17 @@ from warrener.scheduling.joins import (
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish, select_inputs
+from warrener.workflows.planning.item_paths import OutputIndex
 from warrener.workflows.planning.map_items import (
-    MAX_ITEMS_CHARS,
-    get_item_key,
-    has_natural_keys,
-    list_followed_maps,
+    ITEM_SOURCE_FIELDS,
+    ItemLink,
+    ListingPage,
+    ListingSpec,
+    MapItem,
+    build_listing,
+    list_links,
     parse_item_chunk,
-    resolve_items,
 )
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.unresolved_spec import (
@@ -80,8 +84,8 @@ from warrener.workflows.spec.task import CACHE_OFF_REASON
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.targets_config import apply_targets
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import compile_expression, compile_template
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
@@ -144,7 +148,7 @@ class _TaskOutcome:
     """
 
     predictions: list[_Prediction]
-    items: Sequence[Json] | None = None
+    items: Sequence[MapItem] | None = None
 
     @property
     def state(self) -> TaskState | None:
@@ -156,17 +160,17 @@ class _TaskOutcome:
 
 @dataclass(slots=True)
 class _Upstream:
-    """The files upstream of a task. An item gets `layers[0]`, its own item of `followed[0]`, `layers[1]`, and so on.
+    """The files upstream of a task. An item gets `layers[0]`, what it needs of `followed[0]`, `layers[1]`, and so on.
 
     Attributes:
         whole: The upstream tasks that are not followed item by item.
-        followed: The items of each of the others, and whether an edge leads from there to the task.
+        followed: The number of each of the others, and whether an edge leads from there to the task.
         writers: The results of `_WriterIndex.find` so far.
     """
 
     whole: set[int]
     layers: list[list[Layer]]
-    followed: list[tuple[Sequence[_Prediction], bool]]
+    followed: list[tuple[int, bool]]
     writers: dict[tuple[str, ...], list[_Prediction]] = field(default_factory=dict)
 
 
@@ -316,7 +320,7 @@ class _RunPredictor:
                     layers += (one.layer._replace(is_direct=is_direct) for one in outcome.predictions if one.layer)
                 else:
                     self._upstream.layers.append(self._dry_run.files.pack(layers))
-                    self._upstream.followed.append((outcome.predictions, is_direct))
+                    self._upstream.followed.append((n, is_direct))
                     layers = []
             self._upstream.layers.append(self._dry_run.files.pack(layers))
         return self._upstream
@@ -327,13 +331,20 @@ class _RunPredictor:
         if (key := tuple(reads)) not in upstream.writers:
             upstream.writers[key] = self._writers.find(reads, upstream.whole)
         layers, writers = [*upstream.layers[0]], [*upstream.writers[key]]
-        for (items, is_direct), following in zip(upstream.followed, upstream.layers[1:], strict=True):
-            for item in () if index is None else items[index : index + 1]:
-                layers += [item.layer._replace(is_direct=is_direct)] if item.layer else []
-                is_read = any(_may_overlap(written, name) for written in item.writes for name in reads)
-                writers += [item] if is_read and item.entry is None else []
-            layers += following
+        needed = {} if index is None else self._graph.list_upstream_items(task.n, index, self._get_needs)
+        uncached, outputs = list[_Prediction](), OutputIndex()
+        for (n, is_direct), following in zip(upstream.followed, upstream.layers[1:], strict=True):
+            items = [self._outcomes[n].predictions[one] for one in needed.get(n, ())]
+            uncached += (item for item in items if item.entry is None)
+            own = [item.layer._replace(is_direct=is_direct) for item in items if item.layer]
+            layers += (*self._dry_run.files.pack(own), *following)
+        for position, item in enumerate(uncached):
+            outputs.add(position, item.writes)
+        writers += (uncached[position] for name in reads if uncached for position in outputs.find(name))
         return min(writers, key=_is_uncertain) if writers else layers
+
+    def _get_needs(self, n: int, index: int) -> Sequence[Sequence[int]]:
+        return items[index].needs if (items := self._outcomes[n].items) else ()
 
     def _find_built_environment(self, task: TaskPlan, tx: Transaction) -> str | None:
         """Return the output that an env task had in a recent run. Its environment is assumed to exist still."""
@@ -359,9 +370,9 @@ class _RunPredictor:
         """Return the predictions for the tasks and items whose deleted temporary outputs a task or item may read."""
         return [
             producer
-            for name, is_same_item in task.temporary_needs.items()
+            for name, is_by_item in task.temporary_needs.items()
             if self._numbers[name] in self._outcomes
-            for producer in self._list_upstream(task, name, index if is_same_item else None)
+            for producer in self._list_upstream(task, name, index if is_by_item else None)
             if producer.missing
         ]
 
@@ -385,19 +396,14 @@ class _RunPredictor:
             found = _check_when(name, spec, results, pending) or await self._list_items(task, name, results, pending)
             if isinstance(found, _Prediction):
                 return _TaskOutcome([self._add(found)])
-            fields, context = spec["for_each"], build_context(spec, results)
-            is_natural = has_natural_keys(fields, found)
-            keys = [
-                get_item_key(fields, index, item, context, TemplateCostBudget(), is_natural=is_natural)
-                for index, item in enumerate(found)
-            ]
         except (TaskFailedError, TemplateError) as error:
             return _TaskOutcome([self._add(_predict_failure(name, error))])
-        predictions = [
-            await self._predict_one(task, f"{name}[{key}]", build_item_spec(spec, item), index)
-            for index, (key, item) in enumerate(zip(keys, found, strict=True))
-        ]
-        return _TaskOutcome(predictions, found)
+        outcome = self._outcomes[task.n] = _TaskOutcome([], found)
+        for index, item in enumerate(found):
+            outcome.predictions.append(
+                await self._predict_one(task, f"{name}[{item.key}]", build_item_spec(spec, item), index)
+            )
+        return outcome
 
     def _join(self, task: TaskPlan, name: str) -> _Prediction | None:
         """Return the prediction for a task whose dependencies do not let it start for certain, and otherwise None."""
@@ -410,16 +416,55 @@ class _RunPredictor:
             edges.append((whole if need.items is not None else need.predictions[0], condition))
         return _check_edges(name, task.policy.join, edges)
 
-    def _list_followed(self, task: TaskPlan) -> list[Mapping[str, Any]]:
-        """Return the links to the maps that a task follows item by item, except for optional ones that are skipped."""
-        links = list_followed_maps(task.spec.get("for_each", {})) if task.is_unresolved else ()
-        return [link for link in links if "on" not in link or self._outcomes[link["of"]].state is not TaskState.SKIPPED]
+    def _list_needed(self, task: TaskPlan, index: int | None) -> list[tuple[ItemLink, list[_Prediction]]]:
+        """Return the links of a map to other maps, each with the upstream items that one of its items needs."""
+        needs = (
+            ()
+            if index is None
+            else zip(list_links(task.spec["for_each"]), self._get_needs(task.n, index), strict=False)
+        )
+        return [(link, [self._outcomes[link.n].predictions[n] for n in of]) for link, of in needs if link.is_map]
+
+    def _load_results(self, link: ItemLink, indexes: Iterable[int]) -> list[ItemResult]:
+        """Return the results of some linked items. One that would run is assumed to write all its optional outputs."""
+        return [
+            ItemResult(one.state, parse_task_files(one.entry.files).found_paths if one.entry else one.writes)
+            for one in map(self._outcomes[link.n].predictions.__getitem__, indexes)
+        ]
+
+    def _load_linked(self, fields: Mapping[str, Json]) -> list[LinkedItems | None] | _Prediction:
+        """Return what `build_items` needs as `linked`, or the prediction for a task without which that is not known."""
+        found: list[LinkedItems | None] = []
+        for link in list_links(fields):
+            outcome = self._outcomes[link.n]
+            is_listed = outcome.items is not None or not link.is_map
+            for one in outcome.predictions if link.splits or not is_listed else ():
+                if one.entry is None and one.state in (None, TaskState.SUCCEEDED):
+                    return one
+            results = self._load_results(link, range(len(outcome.predictions) if link.splits else 0))
+            items = outcome.items if link.is_map else LinkedItems().items
+            found.append(None if items is None else LinkedItems(items, results))
+        return found
+
+    def _gather(self, task: TaskPlan, name: str, spec: Mapping[str, Any]) -> Mapping[str, Any] | _Prediction:
+        """Return the spec of a task with the files that it gathers, or its prediction if it has none."""
+        if (fields := spec.get("gather")) is None:
+            return spec
+        if "files" in fields:
+            item = MapItem("", spec["item"], files=fields["files"])
+        elif isinstance(linked := self._load_linked(fields), _Prediction):
+            return _predict_unlisted(task, name, f"its inputs depend on {linked.name}")
+        else:
+            [item] = finish(build_items(spec, {}, linked))
+        gathered, skip_reason = select_inputs(fields, item, self._load_results)
+        if skip_reason:
+            return _Prediction(name, "skip", skip_reason, state=TaskState.SKIPPED)
+        return {**spec, "gathered": gathered, "item": {**spec.get("item", {}), **item.variables}}
 
     def _list_upstream(self, task: TaskPlan, name: str, index: int | None) -> list[_Prediction]:
-        """Return the predictions for an upstream task, or only for the item that item number `index` follows."""
-        predictions = self._outcomes[self._numbers[name]].predictions
-        is_followed = any(link["task"] == name for link in self._list_followed(task))
-        return predictions[index : index + 1] if index is not None and is_followed else predictions
+        """Return the predictions for an upstream task, or only for the items that item number `index` needs."""
+        needed = (items for link, items in self._list_needed(task, index) if link.task == name)
+        return next(needed, self._outcomes[self._numbers[name]].predictions)
 
     def _get_results(
         self, spec: Mapping[str, Any], followed: Mapping[str, _Prediction] | None = None
@@ -443,66 +488,64 @@ class _RunPredictor:
 
     async def _list_items(
         self, task: TaskPlan, name: str, results: TaskResults, pending: Mapping[str, _Prediction]
-    ) -> Sequence[Json] | _Prediction:
+    ) -> Sequence[MapItem] | _Prediction:
         """Return the items of a map, or a prediction for the whole map if they are not known."""
-        fields = task.spec["for_each"]
+        fields, context = task.spec["for_each"], build_context(task.spec, results)
+        text = json.dumps([fields.get(field) for field in (*ITEM_SOURCE_FIELDS, "source", "key")])
+        linked = next((one for need, one in pending.items() if _mentions_task(text, need)), self._load_linked(fields))
+        if isinstance(linked, _Prediction):
+            return _predict_unlisted(task, name, f"its items depend on {linked.name}")
+        listed: Iterable[Json] | _Prediction | None = None
         if "size" in fields:
-            return [item for _, text in task.items for item in parse_item_chunk(text)]
-        if "of" in fields:
-            outcomes = [self._outcomes[link["of"]] for link in self._list_followed(task)]
-            if (unlisted := next((outcome for outcome in outcomes if outcome.items is None), None)) is None:
-                return next((outcome.items for outcome in outcomes if outcome.items), [])
-            source = unlisted.predictions[0].name
-        elif "made_by" in fields:
-            source = self._prefix + fields["made_by"]
-        elif pending:
-            source = next(iter(pending.values())).name
-        else:
-            return await self._resolve_items(task, name, build_context(task.spec, results))
-        return _predict_unlisted(task, name, f"its items depend on {source}")
+            listed = (item for _, chunk in task.items for item in parse_item_chunk(chunk))
+        elif "source" in fields:
+            listed = await self._read_listing(
+                task, name, build_listing(task.spec, context, task.scheduling_key.task_queue)
+            )
+        if isinstance(listed, _Prediction):
+            return listed
+        return await asyncio.to_thread(finish, build_items(task.spec, context, linked, listed=listed))
 
-    async def _resolve_items(
-        self, task: TaskPlan, name: str, context: Mapping[str, Json]
-    ) -> Sequence[Json] | _Prediction:
-        """Evaluate the list of a map, or let a worker list the matches of its glob."""
-        fields, budget = task.spec["for_each"], TemplateOutputBudget(TemplateCostBudget(), MAX_ITEMS_CHARS)
-        if (glob := fields.get("glob")) is not None:
-            pattern = str(compile_template(glob["pattern"]).render(context, budget))
-            layers = self._list_layers(task, None, [to_star_pattern(pattern)]) if glob.get("in_run") else []
-            if isinstance(layers, _Prediction):
-                return _predict_unlisted(task, name, f"its items depend on {layers.name}")
+    async def _read_listing(self, task: TaskPlan, name: str, listing: ListingSpec) -> Sequence[Json] | _Prediction:
+        """Let a worker list the matches of a map's glob, or read its files."""
+        source, files = listing.source, self._dry_run.files
+        layers = (
+            self._list_layers(task, None, source.files or [to_star_pattern(source.pattern)]) if source.in_run else []
+        )
+        if isinstance(layers, _Prediction):
+            return _predict_unlisted(task, name, f"its items depend on {layers.name}")
+        if self._may_files_appear(task) or isinstance(self._list_layers(task, None, [_ANY_FILE]), _Prediction):
+            listing = listing.model_copy(update={"table_map": None})
+        entries, page = list[Json](), ListingPage(items=[], next=listing.cursor)
+        while page.next is not None and len(entries) <= listing.max_items:
             try:
-                response = await self._dry_run.files.request(
-                    self._dry_run.near, task.scheduling_key.task_queue,
-                    action="glob", layers=layers, glob={**glob, "pattern": pattern},
-                    code_address=await self._dry_run.files.sign_upload(glob.get("code")),
+                response = await files.request(
+                    self._dry_run.near, task.scheduling_key.task_queue, action="items", layers=layers,
+                    listing=listing.model_copy(update={"cursor": page.next}).to_payload(),
+                    code_address=await files.sign_upload(source.code),
                 )  # fmt: skip
             except NoWorkerError:
                 return _predict_unlisted(task, name, _NO_WORKER_REASON)
-            if response.items is None:
+            if response.page is None:
                 if response.is_unreachable or self._may_files_appear(task):
                     return _predict_unlisted(task, name, response.error)
                 return _predict_failure(name, response.error)
-            fields = {**fields, "over": response.items}
-        return resolve_items(fields, context, budget)
+            entries += (page := ListingPage(**response.page)).items
+        return listing.join_pages(entries)
 
     async def _predict_one(
         self, task: TaskPlan, name: str, spec: Mapping[str, Any], index: int | None = None
     ) -> _Prediction:
         """Predict a task that is not a map, or the item with the given index."""
         await asyncio.sleep(0)  # A large map must not keep the gateway from serving other requests.
-        links = self._list_followed(task)
-        followed = {link["task"]: item for link in links for item in self._list_upstream(task, link["task"], index)}
-        edges = [
-            (followed[link["task"]], EdgeCondition(link["on"]) if "on" in link else None)
-            for link in links
-            if link["task"] in followed
-        ]
-        results, pending = self._get_results(spec, followed)
+        needed = self._list_needed(task, index)
+        edges = [(item, link.get_condition(is_first=not n)) for link, items in needed for n, item in enumerate(items)]
+        results, pending = self._get_results(spec, {link.task: of[0] for link, of in needed if link.is_followed and of})
         try:
-            if blocked := _check_edges(name, JoinMode.ALL_SUCCEEDED, edges) or _check_when(
-                name, spec, results, pending
-            ):
+            found = _check_edges(name, JoinMode.ALL_SUCCEEDED, edges) or self._gather(task, name, spec)
+            if isinstance(found, _Prediction):
+                return self._add(found)
+            if blocked := _check_when(name, spec := found, results, pending):
                 return self._add(blocked)
             if task.kind is TaskKind.SWITCH:
                 return _predict_switch(name, spec, results, pending)
@@ -513,7 +556,7 @@ class _RunPredictor:
                 prediction = _Prediction(name, "run", f"not cacheable: {_explain_uncached(task, spec)}")
             else:
                 prediction = await self._start_lookup(task, name, spec, body, results=results, index=index)
-        except (TaskFailedError, InvalidWorkflowError) as error:
+        except (TaskFailedError, InvalidWorkflowError, TemplateError) as error:
             return self._add(_predict_failure(name, error))
         prediction.writes = _list_written_paths(
             task.kind, spec["template"], None if isinstance(body, _Prediction) else body
@@ -535,7 +578,7 @@ class _RunPredictor:
         )
         child_plan = child.plan(body.get("params", {}), run=replace(plan.run, is_child=True))
         child_plan = apply_targets(apply_task_classes(child_plan, files.scheduling), files.targets)
-        caller = [task.name, child.name, next(iter(spec.get("item", {}).values()), None)]
+        caller = [task.name, child.name, spec.get("item")]
         await _RunPredictor(self._dry_run, child, child_plan, f"{name}/", [caller, *self._callers]).predict()
         return _Prediction(name, "run")  # It is listed as its tasks. Its output contains the ID of the child run.
 
@@ -554,8 +597,13 @@ class _RunPredictor:
             )
             first = dry_run.computed.setdefault(task_id, own)  # A map may have two equal items.
             return own if first is own else _predict_dependent(name, first)
+        followed = {link.task for link, _ in self._list_needed(task, index) if link.is_followed}
         after = {
-            need: [item for item in self._list_upstream(task, need, index) if item.state is not TaskState.SKIPPED]
+            need: [
+                item
+                for item in self._list_upstream(task, need, index if need in followed else None)
+                if item.state is not TaskState.SKIPPED
+            ]
             for need in cache.get("after", ())
         }
         blockers = [item for items in after.values() for item in items if item.entry is None]
@@ -718,7 +766,7 @@ def _check_edges(
         if need.state is None or (chosen is None and need.state is TaskState.SUCCEEDED):
             return _predict_unknown(name, f"whether it runs depends on {need.name}")
         verdict = evaluate_edge(condition, need.state, json.loads(chosen or "null"))
-        if verdict is not DependencyVerdict.SATISFIED:
+        if verdict not in (DependencyVerdict.SATISFIED, DependencyVerdict.NEUTRAL):
             blocker = blocker or need.name
         decision, seen = evaluate_join(mode, seen, verdict, len(edges) - position)
         if decision is JoinDecision.RUN:

@@ -26,7 +26,7 @@ from pydantic import TypeAdapter, ValidationError
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import is_url, normalize_path
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, WaitReporter
@@ -49,6 +49,7 @@ from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names,
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import (
+    MAX_FOUND_LENGTH,
     MAX_KEY_FILE_NAME_CHARS,
     MAX_KEY_FILES,
     MAX_MISSING_TASKS,
@@ -56,15 +57,19 @@ from warrener.messages.files import (
     InputQuery,
     TaskFiles,
 )
-from warrener.messages.run_files import MAX_DRY_RUN_TASKS, RunFileRequest, RunFileResponse
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.sdk.storage import hash_tree, list_tree
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
+from warrener.workflows.item_sources import (
+    list_remote_glob_items,
+    read_page,
+    validate_item_name,
+)
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
-from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.planning.map_items import ListingSpec
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
@@ -191,30 +196,17 @@ class JobFiles:
         fields["run_site"] = RunSite.model_construct(name=request.run_site) if request.run_site else None
         dispatch = Dispatch.model_construct(**fields)  # Only these fields are needed to find files.
         try:
-            if request.glob is not None:
-                upstream = await self.open(dispatch).load(request.layers)
-                return RunFileResponse(
-                    items=await self._list_items(dispatch, GlobListingSpec(**request.glob), upstream)
-                )
+            if request.listing is not None:
+                page = await read_page(
+                    ListingSpec(**request.listing), self.open(dispatch), request.layers, self.access,
+                    get_object_store=self._url_inputs.get_transfer, site=self.stores.site,
+                )  # fmt: skip
+                return RunFileResponse(page=page.model_dump())
             if request.action == "deleted":
                 return RunFileResponse(tasks=await self.open(dispatch).list_deleted(request.layers))
             return RunFileResponse(answers=await self.answer(dispatch, request.queries, env, lambda _: None))
         except TaskFailedError as error:
             return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
-
-    async def _list_items(self, dispatch: Dispatch, glob: GlobListingSpec, upstream: FileView) -> list[Json]:
-        items: dict[str, Json] | None
-        if is_url(glob.pattern):
-            items = await list_url_glob_items(glob, self._url_inputs.get_transfer(glob.pattern))
-        else:
-            items = await list_remote_glob_items(glob, self.stores.site, wait_for_host=False) or await run_in_thread(
-                list_glob_items,
-                glob,
-                upstream,
-                self.access,
-                await self.open(dispatch).load_upload(glob.code),
-            )
-        return [*(items or {}).values()][: MAX_DRY_RUN_TASKS + 1]
 
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self.open(dispatch, report_wait)
@@ -256,7 +248,8 @@ class JobFiles:
         if (recorded := query.recorded) is not None and (sources := list_sources(query.job)):
             list_remote = partial(list_remote_glob_items, site=self.stores.site, wait_for_host=False)
             digest = await hash_sources(query.job, batch.reader, self._url_inputs.get_transfer, list_remote)
-            subject = f"the list of the files that match {sources[0]}" if "glob" in query.job else " or ".join(sources)
+            is_glob = "pattern" in query.job.get("source", ())
+            subject = f"the list of the files that match {sources[0]}" if is_glob else " or ".join(sources)
             return "" if digest == recorded.input_digest else f"{subject} changed"
         spec = JobSpec.model_validate(query.job)
         is_in_project = await run_in_thread(self.get_project_dir, spec) is not None
@@ -403,6 +396,7 @@ class JobFiles:
             inputs=entries,
             outputs=spec.outputs,
             temporary=spec.temporary,
+            optional=spec.optional,
             # The owner of a hard link can make it writable, and a confined job must not change a staging root.
             input_mode="copy" if dispatch.is_confined else spec.input_mode,
             project_dir=str(resolved.project_dir or ""),
@@ -490,7 +484,9 @@ class JobFiles:
             inputs, input_digest, warnings = _CONTEXT.validate_json(collected.context)
             output_digest = outputs.content_digest if outputs else ""
             lines = "\n".join(written)
-            assignment.files = _TASK_FILES.validate_python((digest, output_digest, inputs, input_digest, lines))
+            assignment.files = _TASK_FILES.validate_python(
+                (digest, output_digest, inputs, input_digest, lines, _list_found(outputs, spec.optional))
+            )
         except ValidationError:
             raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
         if collected.changed:
@@ -550,6 +546,17 @@ async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..
         except DiskFullError as error:
             report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
             await backoff.wait()
+
+
+def _list_found(outputs: Manifest, optional: Sequence[str]) -> str:
+    """Return `TaskFiles.found`. Raise `TaskFailedError` if the paths could not be the inputs of other jobs."""
+    paths = sorted({path for pattern in optional for path in outputs.match(pattern)})
+    for path in paths:
+        validate_item_name(path)
+    if len(json.dumps(text := "\n".join(paths))) > MAX_FOUND_LENGTH:
+        message = f"the names of the {len(paths):,} files that match {optional[0]} exceed {MAX_FOUND_LENGTH:,} bytes"
+        raise TaskFailedError(FailureCause.REJECTED, f"{message}; split the data into fewer files, or in two steps")
+    return text
 
 
 def _add_base(entry: Entry, upstream: FileView, published: PathPatterns) -> Entry:

@@ -320,7 +320,6 @@ class _Timeline:
                 task.state, task.message = TaskState.FAILED, f"{failed:,} of its {size:,} items failed"
         return MapTaskRow(
             run.id, task.n, run.shard, self._items[0].n, size, len(items), ended, failed, is_open=ended < size,
-            has_natural_keys=True,
         )  # fmt: skip
 
 

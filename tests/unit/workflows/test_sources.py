@@ -18,11 +18,11 @@ from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import UPLOAD_STORE, Entry, FileView, Manifest
 from warrener.workflows.command_words import CommandWord, list_script_words
-from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.item_sources import list_glob_items
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.planning.map_items import ItemSourceSpec
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -219,7 +219,7 @@ def test_invalid_publish_is_rejected(publish: Any, message: str) -> None:
 @pytest.mark.parametrize(("output", "expected"), [("data", ["C"]), ("data/*.fq", ["C"]), ("data/C.fq", [*"ABC"])])
 def test_glob_of_produced_files_ignores_left_over_source_files(project: Path, output: str, expected: list[str]) -> None:
     tasks = {"split": {"outputs": output, "shell": "true"}, "t": {"for_each": "data/{s}.fq", "shell": "true"}}
-    glob = GlobListingSpec(**load_workflow(save(project, tasks)).plan({}, run=RUN).tasks[1].spec["for_each"]["glob"])
+    glob = ItemSourceSpec(**load_workflow(save(project, tasks)).plan({}, run=RUN).tasks[1].spec["for_each"]["source"])
     items = list_glob_items(
         glob, FileView([(0, Manifest([Entry("data/C.fq", "file")]))]), LocalAccess(trusts_workflows=True)
     )
@@ -228,7 +228,7 @@ def test_glob_of_produced_files_ignores_left_over_source_files(project: Path, ou
 
 def test_glob_matches_outputs_code_and_sources_except_those_that_a_task_removed(project: Path, tmp_path: Path) -> None:
     upload = UploadedFiles(Manifest([Entry("data/C.fq", "file")]), tmp_path)
-    glob = GlobListingSpec(pattern="data/{s}.fq", in_run=True, directory=str(project))
+    glob = ItemSourceSpec(pattern="data/{s}.fq", in_run=True, directory=str(project))
     upstream = FileView([(0, Manifest([Entry("data/A.fq", "removed"), Entry("data/D.fq/part", "file")]))])
     assert [*list_glob_items(glob, upstream, LocalAccess(trusts_workflows=True), upload).values()] == [*"BCD"]
 

@@ -66,6 +66,11 @@ class MapTaskQueries(BaseQueries):
         query = select(items).where(items.c.run == ref.run, items.c.n == ref.n, items.c.first <= index)
         return self._fetch_first(MapItemChunkRow, query.order_by(items.c.first.desc()))
 
+    def list_chunks(self, ref: TaskRef) -> Sequence[MapItemChunkRow]:
+        """Return all stored chunks of a map's item list, in order."""
+        query = select(items).where(items.c.run == ref.run, items.c.n == ref.n)
+        return self._fetch_all(MapItemChunkRow, query.order_by(items.c.first))
+
     def list_chunk_starts(self, ref: TaskRef) -> Sequence[int]:
         """Return the index of the first item in each stored chunk of a map's item list."""
         return self._connection.scalars(select(items.c.first).where(items.c.run == ref.run, items.c.n == ref.n)).all()

@@ -13,8 +13,8 @@ class MapTaskRow:
 
     Each item is a task in the map's run, and `first` is the task number of the first item.
 
-    `size` is 0 if the map used to have items, but ran again and ended without any. It is also 0 while a reader task
-    reads the items from a file. In that case, `created` and `ended` count the reader task.
+    `size` is 0 if the map used to have items, but ran again and ended without any. It is also 0 while the items are
+    being read or built. In that case, `created` and `ended` count the reader task, if there is one.
     """
 
     run: RunId
@@ -27,8 +27,6 @@ class MapTaskRow:
     failed: int = 0
     is_open: bool = True
     """Whether the map's items are still in progress."""
-    has_natural_keys: bool = False
-    """Whether the items are named by their values instead of their indexes."""
 
     @property
     def ref(self) -> TaskRef:

@@ -2,7 +2,10 @@
 
 definition.py               `WorkflowDefinition`, a workflow that has passed validation
 graph.py                    the dependency graph: edges, cycles, and joins that would always be skipped
-map_chains.py               finds the tasks that run for the items of another task
+item_rules.py               finds the item variables of each task, and the tasks that they come from
+item_builder.py             builds the items of a task, each with the upstream items that it reads
+item_paths.py               renders the paths of items, and finds the items that write a path
+tables.py                   parses and joins CSV and TSV tables
 file_dependencies.py        the dependencies that follow from inputs and outputs
 companions.py               finds the outputs that lie beside the inputs of other jobs, such as indexes
 path_patterns.py            compares paths that contain wildcards and templates

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections import defaultdict
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import cached_property, partial
-from graphlib import TopologicalSorter
 from typing import Any, TypeVar
 
 from warrener.core.caches import TextCache, cache_by_text
@@ -48,12 +48,14 @@ from warrener.workflows.planning.graph import (
     collect_references,
     compute_reachability,
     find_cycle_problems,
+    list_free_names,
     list_spec_templates,
     make_generator_edge_neutral,
     validate_finally_tasks,
 )
-from warrener.workflows.planning.map_chains import inherit_items
-from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.planning.item_paths import list_variables
+from warrener.workflows.planning.item_rules import infer_item_rules
+from warrener.workflows.planning.map_items import ItemSourceSpec
 from warrener.workflows.planning.plan import (
     ParsedForEach,
     ParsedTask,
@@ -80,7 +82,9 @@ from warrener.workflows.planning.sub_workflow_validation import (
 from warrener.workflows.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
 from warrener.workflows.planning.unresolved_spec import render_spec, validate_spec
 from warrener.workflows.spec import workflow as fields
+from warrener.workflows.spec.control_flow import TABLES
 from warrener.workflows.spec.data_fields import split_map_data
+from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
 from warrener.workflows.spec.external_jobs import has_external_jobs
 from warrener.workflows.spec.params import ParamSpec, get_project_paths, resolve_params
@@ -111,7 +115,7 @@ MAX_TOTAL_TASKS = 1_000_000
 """The maximum number of tasks in a run and all its child runs, as far as the definition determines that number."""
 _FILE_MATCHING_COST = 100_000
 """The cost per task of comparing inputs and outputs again for a run, in `TemplateCostBudget` units."""
-_FOLLOWER_FIELDS = ("as", "unpack", "max_parallel", "tolerate", "on_failure")
+_FOLLOWER_FIELDS = ("as", "max_items", "max_parallel", "tolerate", "on_failure")
 """The `for_each` fields that still apply to a map that takes its items from another map."""
 _NO_FILES = TaskFileDependencies()
 _CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
@@ -472,13 +476,13 @@ def _parse_definition(
     workflow = fields.parse_workflow_spec(definition, problems)
     graph = None
     if workflow is not None:
-        workflow = replace(workflow, tasks=inherit_items(workflow.tasks, problems))
+        workflow = replace(workflow, tasks=infer_item_rules(workflow.tasks, problems))
         graph = _build_graph(workflow, definition, problems, children, inner if isinstance(inner, dict) else ())
     tasks = () if graph is None else _link_tasks(graph, problems)
     if not accepted:
         problems.extend(find_constant_date_formats(definition))
         if workflow is not None and not problems:
-            variables = {task.name: task.for_each.variables for task in workflow.tasks if task.for_each is not None}
+            variables = {task.name: task.item_rule.names for task in workflow.tasks if task.item_rule.variables}
             problems.extend(find_unrendered_templates(definition, variables))
         validate_constant_templates(tasks, eval_budget, problems)
         _validate_schedule_and_trigger(
@@ -705,9 +709,8 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
     certain = {n: inferred.certain_writers for n, inferred in files.items()}
     tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, certain)
     tasks, all_edges = add_environment_edges(tasks, edges, graph.numbers)
-    owners = _find_list_owners(files)
     parsed = _map_by_spec(
-        tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph, owners), problems), problems
+        tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph), problems), problems
     )
     bound = tuple(_bind_task(shared, n, tasks[n], graph, all_edges[n]) for n, shared in enumerate(parsed))
     if not any("temporary" in task.spec for task in tasks):
@@ -734,7 +737,7 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
         fields = {
             name: getattr(files, name) for name in ("produced", "upstream_outputs", "companion_outputs", "notice")
         }
-        if task.for_each and (task.for_each.glob is not None or n in graph.files.by_task):
+        if files.links:
             key: object = n
         elif any(fields.values()):
             key = (id(task.spec), *fields.values())
@@ -743,19 +746,6 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
         added = {name: [*value] if isinstance(value, tuple) else value for name, value in fields.items() if value}
         tasks[n] = replace(task, spec=specs.setdefault(key, task.spec | added))
     return tasks
-
-
-def _find_list_owners(files: Mapping[int, TaskFileDependencies]) -> dict[int, int]:
-    """For each map in a chain, return the number of the map that stores its list of items.
-
-    That is the first map of the chain, except after a map that follows maps which may be skipped. Such a map stores a
-    copy of the list.
-    """
-    followed = {n: inferred.followed for n, inferred in files.items() if inferred.followed}
-    owners: dict[int, int] = {}
-    for n in TopologicalSorter(followed).static_order():
-        owners[n] = n if n not in followed or any(followed[n].values()) else owners[next(iter(followed[n]))]
-    return owners
 
 
 def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[ValidationProblem]) -> list[T]:
@@ -797,7 +787,8 @@ def _parse_task(
 ) -> ParsedTask:
     task_refs, numbers = graph.references[n], graph.numbers
     spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
-    is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
+    gather = _build_item_fields(n, graph) if for_each is None and graph.files.by_task.get(n, _NO_FILES).links else None
+    is_plain = not gather and task.when is None and task.for_each is None and task.repeat is None and not task.data
     is_constant = is_plain and references == NO_REFERENCES and not is_workerless and not task.environment
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
     # A job's resources are known only when the settings of its target have been applied.
@@ -811,7 +802,7 @@ def _parse_task(
         scheduling_key=task.scheduling_key,
         needs=(),
         spec=spec,
-        is_unresolved=is_rendered_late or is_workerless or _varies_by_attempt(task),
+        is_unresolved=is_rendered_late or bool(gather) or is_workerless or _varies_by_attempt(task),
         priority=task.priority,
         slots=task.slots,
         policy=task.policy,
@@ -824,38 +815,55 @@ def _parse_task(
     task_numbers = {name: numbers[name] for name in sorted((references.tasks | task_refs.items.tasks) - followed)}
     task_numbers |= {task.environment: numbers[task.environment]} if task.environment else {}
     repeat = None if task.repeat is None else task.repeat.to_dict()
-    data = split_map_data(task.data, () if task.for_each is None else task.for_each.variables, followed)
+    data = split_map_data(task.data, () if task.for_each is None else task.item_rule.names, followed)
+    data |= {"gather": gather} if gather else {}
     return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, repeat, data)
 
 
-def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int]) -> ParsedForEach | None:
+def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
+    """Return what `build_items` and `select_inputs` need to know about a task, besides its `for_each`."""
+    task, files = graph.workflow.tasks[n], graph.files.by_task.get(n, _NO_FILES)
+    rule, inputs = task.item_rule, list_declared_paths(task, "inputs")
+    has_tables = any(variable.source == TABLES for variable in rule.variables)
+    lists: defaultdict[JsonPath, list[str]] = defaultdict(list)
+    for path in inputs if task.kind is TaskKind.JOB else ():
+        if isinstance(path.location[-1], int):
+            lists[path.location[:-1]].append(path.text)
+    found: dict[str, Json] = {"outputs": task.for_each and [path.text for path in list_declared_paths(task, "outputs")]}
+    if files.links or has_tables:
+        texts = dict.fromkeys(path.text for path in inputs)
+        found |= {
+            "links": [*map(list, files.links)],
+            "inputs": [text for text in texts if text in files.checked or {*rule.names} & {*list_variables(text)}],
+            "checked": files.checked,
+            "uses": list_free_names(task),
+            "wildcards": [*rule.wildcards],
+            "lists": has_tables and [*lists.values()],
+            "named_lists": [texts for location, texts in lists.items() if location != (*task.spec_path, "inputs")],
+        }
+    return {name: value for name, value in (found | {"keys": [*rule.keys]}).items() if value}
+
+
+def _parse_for_each(n: int, graph: _DeclaredGraph) -> ParsedForEach | None:
     tasks, files = graph.workflow.tasks, graph.files.by_task.get(n, _NO_FILES)
     task = tasks[n]
     if (for_each := task.for_each) is None:
         return None
     stored = for_each.to_fields()
-    if files.followed:
-        first, *others = (
-            {
-                "task": tasks[upstream].name,
-                "of": upstream,
-                "first": list_owners[upstream],
-                **({"on": on.on} if on else {}),
-            }
-            for upstream, on in files.followed.items()
-        )
-        stored = {name: stored[name] for name in _FOLLOWER_FIELDS if name in stored} | first
-        stored |= {"also": others} if others else {}
-    elif for_each.glob is not None:
+    if files.followed or task.inherits_items:
+        stored = {name: stored[name] for name in _FOLLOWER_FIELDS if name in stored}
+    elif texts := [stored.pop("over")] if for_each.glob else [file for _, file in for_each.files]:
+        source = {} if for_each.glob in files.produced_listings else dict(graph.directory_fields)
+        source["needs_directory"] = not {*map(get_glob_path, texts)}.isdisjoint(source.pop("source_paths", ()))
+        produced = [position for position, text in enumerate(texts) if text in files.produced_listings]
+        source |= {"pattern": texts[0]} if for_each.glob else {"files": texts, "produced": produced}
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally)
-        directory = {} if files.is_glob_produced else dict(graph.directory_fields)
-        directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
-        listing = {"pattern": stored.pop("over"), "in_run": in_run}
-        stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()
+        stored["source"] = ItemSourceSpec(**source, in_run=in_run).to_payload()
+    stored |= _build_item_fields(n, graph)
     condition = NO_REFERENCES if task.when is None else compile_expression(task.when).references
     is_when_per_item = (
         any(need.condition == ON_EACH for need in task.needs)
-        or not condition.names.isdisjoint(for_each.variables)
+        or not condition.names.isdisjoint(task.item_rule.names)
         or any(tasks[upstream].name in condition.tasks for upstream in files.followed)
     )
     return ParsedForEach(stored, graph.references[n].items, is_when_per_item)

@@ -35,7 +35,7 @@ class _FileUse(NamedTuple):
     text: str
     is_output: bool
     items: str = ""
-    """The `source_key` of the task's `for_each`, if `text` depends on the item."""
+    """Identifies the task's items, if `text` depends on the item."""
 
 
 def find_file_conflicts(
@@ -80,7 +80,7 @@ def _find_output_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validati
 
 
 def _get_item_name(task: TaskSpec) -> str:
-    return task.for_each.variables[-1] if task.for_each else ""
+    return (task.item_rule.keys or task.item_rule.names)[-1]
 
 
 def _format_item_conflict(task: TaskSpec, file: str) -> str:
@@ -95,8 +95,9 @@ def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
         for text in task.spec.get(field, ()):
             if TEMPLATE_OPEN not in text or not (names := compile_template(text).references.names):
                 yield _FileUse(n, normalize_path(text), field == "outputs")
-            elif field == "outputs" and task.for_each is not None and names <= {*task.for_each.variables}:
-                yield _FileUse(n, normalize_path(text), is_output=True, items=task.for_each.source_key)
+            elif field == "outputs" and task.for_each is not None and names <= {*task.item_rule.names}:
+                items = task.for_each.source_key if task.for_each.table else task.item_rule.list_id
+                yield _FileUse(n, normalize_path(text), is_output=True, items=items)
 
 
 def _find_staging_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[ValidationProblem]:
@@ -104,7 +105,7 @@ def _find_staging_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validat
     writers: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for n, task in enumerate(graph.tasks):
         for source, to in _iter_staged_files(task):
-            variables = task.for_each.variables if task.for_each else ()
+            variables = task.item_rule.names
             varies = TEMPLATE_OPEN in source and not compile_template(source).references.names.isdisjoint(variables)
             if varies and graph.has_concurrent_items(task):
                 yield ValidationProblem(task.spec_path, _format_item_conflict(task, to))

@@ -30,7 +30,8 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.validation_messages import ValidationProblem
-from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, EdgeCondition, JoinMode
+from warrener.scheduling.critical_paths import find_downstream
+from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_FINISHED, ON_NOT_FAILED, EdgeCondition, JoinMode
 from warrener.workflows.planning.companions import CompanionFinder
 from warrener.workflows.planning.graph import (
     Reachability,
@@ -41,25 +42,27 @@ from warrener.workflows.planning.graph import (
     find_cycle,
     get_guaranteed_edges,
 )
-from warrener.workflows.planning.map_chains import describe_unexplained_item
-from warrener.workflows.planning.map_items import MAX_ITEMS_CHARS, bind_item, resolve_items
+from warrener.workflows.planning.item_rules import describe_unexplained_item
+from warrener.workflows.planning.map_items import MAX_ITEMS_CHARS, ItemLink, bind_item, resolve_values
 from warrener.workflows.planning.path_patterns import (
-    ItemScope,
     Overlap,
     PathIndex,
     PathParser,
     PathPattern,
+    Unknown,
     compare_paths,
     has_unknowns,
+    is_late,
     is_same_item,
     to_stars,
 )
+from warrener.workflows.spec.control_flow import TABLES
 from warrener.workflows.spec.declared_paths import DeclaredPath, list_declared_paths
 from warrener.workflows.spec.directory import iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.compiler import compile_expression, compile_template
 from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, check_cpu_limit
 
 _MAX_COMPARISONS: Final = 2_000_000
@@ -86,10 +89,16 @@ class TaskFileDependencies:
     """The maps that the task follows item by item, each with the condition of the edges between their items."""
     produced: tuple[str, ...] = ()
     """See `JobSpec.produced`."""
-    temporary_writers: dict[int, bool] = field(default_factory=dict)
-    """The writers whose temporary outputs the task may read, each with whether it reads only those of the same item."""
-    is_glob_produced: bool = False
-    """Whether all matches of the task's glob come from other tasks, and none from the workflow's directory."""
+    links: list[ItemLink] = field(default_factory=list)
+    """The tasks whose items decide which items the task has, or which files they get."""
+    by_item: set[int] = field(default_factory=set)
+    """The linked maps of which each item of the task reads only the items that it needs."""
+    checked: list[str] = field(default_factory=list)
+    """The inputs that must be an output of a linked item, which may be skipped or may not write it."""
+    temporary_writers: set[int] = field(default_factory=set)
+    """The writers whose temporary outputs the task may read."""
+    produced_listings: frozenset[str] = frozenset()
+    """The glob or the files of the task's `for_each` that come only from other tasks."""
     certain_writers: set[int] = field(default_factory=set)
     """The `writers` without those whose outputs match an input only for some values of their wildcards."""
     upstream_outputs: tuple[str, ...] = ()
@@ -119,7 +128,7 @@ def infer_file_dependencies(
     """Return the dependencies that follow from the inputs and outputs of valid tasks.
 
     Args:
-        tasks: The tasks, after `inherit_items`.
+        tasks: The tasks, after `infer_item_rules`.
         references: The names that each task's templates refer to.
         declared: The edges that the author declared. They must not contain a cycle.
         known: The values of `params` and `run`, or None if there is no run yet.
@@ -166,12 +175,12 @@ class _TooComplexError(Exception):
 
 
 class _PathUse(NamedTuple):
-    """A path that task number `n` reads or writes."""
+    """A path that task number `n` reads or writes. `is_listing` marks the glob or a file of its `for_each`."""
 
     n: int
     path: DeclaredPath
     pattern: PathPattern
-    is_glob: bool = False
+    is_listing: bool = False
 
 
 class _Match(NamedTuple):
@@ -190,10 +199,9 @@ class _FileMatcher:
         self, tasks: Sequence[TaskSpec], references: Sequence[TaskTemplateReferences], known: Mapping[str, Json] | None
     ) -> None:
         self._tasks, self._references, self.parser = tasks, references, PathParser(known)
-        self._sources: dict[str, tuple[ItemScope, int]] = {}
-        self.scopes = [self._get_scope(n) for n in range(len(tasks))]
-        self._items: dict[int, list[dict[str, Json]] | None] = {}
-        self._expansions: dict[tuple[str, int], tuple[Sequence[PathPattern], PathIndex] | None] = {}
+        self._list_owners = {task.item_rule.list_id: n for n, task in enumerate(tasks) if not task.inherits_items}
+        self._items: dict[str, list[dict[str, Json]] | None] = {}
+        self._expansions: dict[tuple[str, str], tuple[Sequence[PathPattern], PathIndex] | None] = {}
         self._overlaps: dict[PathPattern, list[tuple[PathPattern, Overlap]]] = {}
         self._comparisons = 0
         outputs = {n: paths for n, task in enumerate(tasks) if (paths := list_declared_paths(task, "outputs"))}
@@ -210,19 +218,16 @@ class _FileMatcher:
                     self._creators[use.pattern].append(use)
         self._index = PathIndex([*self._creators, *self._updaters])
 
-    def _get_scope(self, n: int) -> ItemScope | None:
-        if (for_each := self._tasks[n].for_each) is None:
-            return None
-        key = for_each.source_key
-        if key not in self._sources or self._tasks[self._sources[key][1]].inherits_items:
-            source = self._sources[key][0].source if key in self._sources else len(self._sources)
-            glob = None if for_each.batch else for_each.glob
-            self._sources[key] = ItemScope(source, frozenset(for_each.variables), glob), n
-        return self._sources[key][0]
+    def has_same_items(self, n: int, other: int) -> bool:
+        """Return whether two tasks are maps over one list."""
+        return self._tasks[n].item_rule.list_id == self._tasks[other].item_rule.list_id != ""
 
     def _parse(self, n: int, paths: Iterable[DeclaredPath]) -> Iterator[_PathUse]:
         for path in paths:
-            yield from (_PathUse(n, path, pattern) for pattern in self.parser.parse(path.text, self.scopes[n]))
+            yield from (
+                _PathUse(n, path, pattern)
+                for pattern in self.parser.parse(path.text, self._tasks[n].item_rule.variables)
+            )
 
     def iter_inputs(self, n: int) -> Iterator[_PathUse]:
         """Yield the paths in the run directory that a task reads."""
@@ -230,10 +235,11 @@ class _FileMatcher:
         # A path that is just the result of a task is a file of that task, on which this one already depends.
         paths = (path for path in list_declared_paths(task, "inputs") if not is_task_result(path.text))
         uses = [*self._parse(n, paths)]
-        if task.for_each is not None and task.for_each.glob is not None and not task.inherits_items:
-            glob = DeclaredPath(task.for_each.glob, (*task.task_path, "for_each"))
-            patterns = self.parser.parse(to_star_pattern(glob.text), None)
-            uses += (_PathUse(n, glob, pattern, is_glob=True) for pattern in patterns)
+        if task.for_each is not None and not task.inherits_items:
+            for text in filter(None, (task.for_each.glob, *(file for _, file in task.for_each.files))):
+                listing = DeclaredPath(text, (*task.task_path, "for_each"))
+                patterns = () if is_task_result(text) else self.parser.parse(to_star_pattern(text), None)
+                uses += (_PathUse(n, listing, pattern, is_listing=True) for pattern in patterns)
         return (use for use in uses if not is_external_path(to_stars(use.pattern[:16])))
 
     def is_updater(self, use: _PathUse) -> bool:
@@ -246,9 +252,9 @@ class _FileMatcher:
             updaters = self._updaters.get(pattern, {})
             for written in (*self._creators.get(pattern, ()), *(() if read.n in updaters else updaters.values())):
                 self._count_comparison()
-                if written.n == read.n and not read.is_glob:
+                if written.n == read.n and not read.is_listing:
                     continue
-                same_item = is_same_item(read.pattern, pattern)
+                same_item = is_same_item(read.pattern, pattern) and self.has_same_items(read.n, written.n)
                 if exact := overlap if same_item else self._refine(read, written, overlap):
                     yield _Match(read, written, exact, same_item)
 
@@ -283,40 +289,50 @@ class _FileMatcher:
             # If only some items read the output, the others read files from elsewhere.
             overlap = min(found, default=Overlap.NONE) or min(max(found, default=Overlap.NONE), Overlap.CONTAINS)
         is_common_source = overlap is Overlap.POSSIBLE and any(
-            use.pattern == read.pattern and not use.is_glob and not self.is_updater(use)
+            use.pattern == read.pattern and not use.is_listing and not self.is_updater(use)
             for use in self.inputs.get(written.n, ())
         )
         return Overlap.NONE if is_common_source and "*" not in to_stars(read.pattern) else overlap
 
     def _expand(self, use: _PathUse) -> tuple[Sequence[PathPattern], PathIndex] | None:
         """Return the path of each item, or None if the path does not depend on known items."""
-        scope = self.scopes[use.n]
-        if scope is None or use.is_glob or not has_unknowns(use.pattern):
+        list_id = self._tasks[use.n].item_rule.list_id
+        if not list_id or use.is_listing or not has_unknowns(use.pattern):
             return None
-        key = (use.path.text, scope.source)
+        key = (use.path.text, list_id)
         if key not in self._expansions:
             self._expansions[key] = None
-            if (items := self._get_items(use.n, scope)) is not None:
+            if (items := self._get_items(list_id)) is not None:
                 patterns = [pattern for item in items for pattern in self.parser.render(use.path.text, item)]
                 self._expansions[key] = patterns, PathIndex(patterns)
         return self._expansions[key]
 
-    def _get_items(self, n: int, scope: ItemScope) -> list[dict[str, Json]] | None:
+    def _get_items(self, list_id: str) -> list[dict[str, Json]] | None:
         """Return the variables of each item of a map, or None if they are not known before the run."""
-        for_each = self._tasks[n].for_each
-        assert for_each is not None
-        if scope.source not in self._items:
-            self._items[scope.source] = None
-            context = self.parser.get_context(self._references[self._sources[for_each.source_key][1]].items)
-            if context is not None and for_each.glob is None and for_each.made_by is None:
+        n = self._list_owners.get(list_id)
+        if n is None or (for_each := self._tasks[n].for_each) is None or for_each.glob or for_each.files:
+            return None
+        if list_id not in self._items:
+            self._items[list_id] = None
+            context = self.parser.get_context(self._references[n].items)
+            if context is not None:
                 fields = {name: value for name, value in for_each.to_fields().items() if name != "key"}
                 budget = TemplateOutputBudget(self.parser.eval_budget, MAX_ITEMS_CHARS)
                 try:
-                    items = resolve_items(fields | {"max_items": _MAX_EXPANDED_ITEMS}, context, budget)
+                    items = resolve_values(fields | {"max_items": _MAX_EXPANDED_ITEMS}, context, budget)
                 except TemplateError:
                     return None
-                self._items[scope.source] = [bind_item(fields, item) for item in items]
-        return self._items[scope.source]
+                self._items[list_id] = [bind_item(fields, item) for item in items]
+        return self._items[list_id]
+
+
+def _list_item_sources(pattern: PathPattern) -> set[str]:
+    """Return the `source` of each item variable in a pattern."""
+    return set() if isinstance(pattern, str) else {p.source for p in pattern if isinstance(p, Unknown) and p.source}
+
+
+def _list_inputs(matches: Iterable[_Match]) -> list[str]:
+    return [*dict.fromkeys(match.read.path.text for match in matches)]
 
 
 def _list_star_paths(job: Mapping[str, Json], field_name: str) -> set[str]:
@@ -381,6 +397,7 @@ class _EdgeBuilder:
         self._tasks, self._declared, self._matcher, self._problems = tasks, declared, matcher, problems
         self._declared_order = _Ancestry(declared)
         self._results: defaultdict[int, TaskFileDependencies] = defaultdict(TaskFileDependencies)
+        self._skippable: set[int] = set()
 
     @cached_property
     def _reachability(self) -> Sequence[Reachability] | None:
@@ -392,10 +409,23 @@ class _EdgeBuilder:
 
     @cached_property
     def _has_branches(self) -> bool:
-        """Whether any task can be skipped. If none can, all edges can be ordinary ones."""
-        return any(task.when is not None for task in self._tasks) or any(
+        """Whether any task or item can be skipped. If none can, all edges can be ordinary ones."""
+        return any(task.when is not None or "optional" in task.spec for task in self._tasks) or any(
             condition not in (None, ON_EACH) for edges in self._declared for condition in edges.values()
         )
+
+    def _find_skippable(self, matches: Sequence[_Match]) -> set[int]:
+        """Return the tasks that may be skipped as a whole. A map is not if only its items are."""
+        found = {m.read.n for m in matches if self._is_optional(m) and self._tasks[m.read.n].for_each is None}
+        successors: defaultdict[int, list[int]] = defaultdict(list)
+        for n, (task, needs) in enumerate(zip(self._tasks, self._extend(self._declared, matches), strict=True)):
+            names = task.item_rule.names if task.for_each else ()
+            has_when = task.when is not None and compile_expression(task.when).references.names.isdisjoint(names)
+            if has_when or {*self._declared[n].values()} - {None, ON_EACH}:
+                found.add(n)
+            for need in needs:
+                successors[need].append(n)
+        return find_downstream(found, successors.__getitem__)
 
     @cached_property
     def _numbers(self) -> dict[str, int]:
@@ -408,11 +438,12 @@ class _EdgeBuilder:
         matches = self._select_acyclic([*filter(self._can_precede, found)])
         if matches is None:
             return {}
+        self._skippable = self._find_skippable(matches) if self._has_branches else set()
         by_reader: defaultdict[int, list[_Match]] = defaultdict(list)
         for match in filter(self._check_generated_writer, matches):
             by_reader[match.read.n].append(match)
         for n, task in enumerate(self._tasks):
-            if n in by_reader or task.inherits_items:
+            if n in by_reader or task.inherits_items or task.item_rule.sources:
                 check_cpu_limit()
                 self._add_dependencies(n, by_reader[n])
         self._check_named_files()
@@ -449,13 +480,23 @@ class _EdgeBuilder:
     def _can_precede(self, match: _Match) -> bool:
         """Return whether the declared structure of the workflow lets the writer run before the reader."""
         reader, writer = match.read.n, match.written.n
-        if match.read.is_glob and self._matcher.scopes[reader] == self._matcher.scopes[writer]:
-            return False  # A glob does not wait for the tasks that run for its own matches.
+        if match.read.is_listing:  # A map does not wait for the tasks that run for its own items.
+            own = self._tasks[reader].item_rule.variables[0].source
+            if self._matcher.has_same_items(reader, writer) or own in _list_item_sources(match.written.pattern):
+                return self._declared_order.is_before(writer, reader)
+        elif match.overlap < Overlap.INSIDE and self._is_listed_path(match.read):
+            return self._declared_order.is_before(writer, reader)
         if (reader_phase := self._get_phase(reader)) != (writer_phase := self._get_phase(writer)):
             return writer_phase < reader_phase
         if self._declared_order.is_before(reader, writer):
             return False
         return not self._are_exclusive(reader, writer)
+
+    def _is_listed_path(self, read: _PathUse) -> bool:
+        """Return whether an input is nothing but a cell or a line of a file. It would overlap with every output."""
+        for_each, sources = self._tasks[read.n].for_each, _list_item_sources(read.pattern)
+        is_listed = TABLES in sources or bool(sources and for_each and for_each.files)
+        return is_listed and not to_stars(read.pattern).strip("*/")
 
     def _are_exclusive(self, first: int, second: int) -> bool:
         reachability = self._reachability if self._has_branches else None
@@ -523,45 +564,110 @@ class _EdgeBuilder:
         result.certain_writers = {m.written.n for m in matches if m.overlap > Overlap.POSSIBLE or m.is_same_item}
         result.produced = self._list_produced(n, matches)
         result.upstream_outputs = self._list_upstream_outputs(n, matches)
-        result.is_glob_produced = any(match.read.is_glob and self._is_produced(match) for match in matches)
+        result.produced_listings = frozenset(
+            m.read.path.text for m in matches if m.read.is_listing and self._is_produced(m)
+        )
         result.temporary_writers = self._find_temporary_writers(n, matches)
         # A `finally` task waits for the regular tasks without ordinary edges.
         matches = [match for match in matches if self._get_phase(match.written.n) == self._get_phase(n)]
         conditions = self._choose_conditions(n, matches)
-        read_whole = {match.written.n for match in matches if not match.is_same_item}
-        result.followed = self._choose_followed(n, matches, conditions, read_whole)
-        needed = {need.task for need in task.needs}
+        result.followed = self._choose_followed(n, matches, conditions)
+        self._add_links(n, matches, conditions)
+        needed, links = {need.task for need in task.needs}, {link.n: link for link in result.links}
+        # The items of a map decide among alternative writers, unless one of those may have no items at all.
+        certain = result.by_item - self._skippable
+        alternatives = {writer for writer, condition in conditions.items() if condition == ON_ANY_PRODUCER}
+        certain -= alternatives if alternatives - certain else set()
         for writer, condition in conditions.items():
-            is_followed = writer in result.followed
+            is_by_item = writer in certain or (writer in result.by_item and links[writer].on is None)
+            # The files of a split are known when all of its items have ended, even if some of them have failed.
+            each = ON_FINISHED if is_by_item and links[writer].splits else ON_EACH
             if self._tasks[writer].name in needed:
-                if declared[writer] == ON_EACH and writer in read_whole:
+                if declared[writer] == ON_EACH and (writer not in result.by_item or each != ON_EACH):
                     result.edges[writer] = None
-            elif is_followed and writer not in read_whole and result.followed[writer] is None:
-                result.edges[writer] = ON_EACH
-            elif writer not in declared and (is_followed or not self._is_guaranteed(writer, n)):
+            elif is_by_item and (writer in result.followed or writer not in declared):
+                result.edges[writer] = each
+            elif writer not in declared and (writer in links or not self._is_guaranteed(writer, n)):
                 result.edges[writer] = self._adapt_to_join(n, condition)
-        if task.inherits_items and not result.followed:
-            path = next(path for path in list_declared_paths(task, "inputs") if TEMPLATE_OPEN in path.text)
+        sources = task.item_rule.sources if task.inherits_items or task.for_each is None else ()
+        if sources and not result.followed and not any(link.sources for link in result.links):
+            path = next(path for path in list_declared_paths(task, "inputs") if path.text == sources[0].input)
             self._problems.append(ValidationProblem(path.location, describe_unexplained_item(path.text)))
         if task.policy.join is JoinMode.ANY and result.edges:
             self._check_join_any(n, matches)
 
-    def _find_temporary_writers(self, n: int, matches: Sequence[_Match]) -> dict[int, bool]:
-        found: dict[int, bool] = {}
+    def _add_links(self, n: int, matches: Sequence[_Match], conditions: TaskEdges) -> None:
+        """Link a task to the writers whose items its own items are built from, or wait for."""
+        task, result = self._tasks[n], self._results[n]
+        by_writer: dict[int, list[_Match]] = {writer: [] for writer in result.followed}
+        optional = {match.read for match in matches if self._is_optional(match)}
+        if task.for_each is None and not optional and not task.item_rule.sources:
+            return
+        for match in matches:
+            by_writer.setdefault(match.written.n, []).append(match)
+        linked: set[_Match] = set()
+        for writer, found in by_writer.items():
+            is_map, is_followed = self._tasks[writer].for_each is not None, writer in result.followed
+            same = [match for match in found if is_followed and match.is_same_item]
+            by_path = [m for m in found if m not in same and (self._varies(m) if is_map else m.read in optional)]
+            if is_map and task.for_each and len(same) + len(by_path) == len(found):
+                result.by_item.add(writer)
+            sources = [source for source in task.item_rule.sources if source.writer == writer]
+            is_needed = writer in result.by_item and writer not in self._declared[n]
+            if not (is_followed or sources or is_needed or any(match.read in optional for match in by_path)):
+                result.by_item.discard(writer)
+                continue
+            linked.update(same, by_path)
+            condition = result.followed[writer] if is_followed else conditions[writer]
+            link = ItemLink(
+                self._tasks[writer].name, writer, is_map, is_followed, condition.on if condition else None,
+                followed_inputs=_list_inputs(same), inputs=_list_inputs(by_path),
+                optional_inputs=_list_inputs(filter(self._is_optional, found)),
+                sources={source.input: [*source.variables] for source in sources},
+                splits={source.input: source.split for source in sources if source.split},
+            )  # fmt: skip
+            result.links.append(link)
+        unlinked = _list_inputs(m for m in matches if m not in linked and m.overlap > Overlap.POSSIBLE)
+        texts = {text for link in result.links for text in (*link.inputs, *link.optional_inputs)}
+        produced = _list_inputs(match for match in matches if match in linked and self._is_produced(match))
+        result.checked = [text for text in produced if text in texts and text not in unlinked]
+
+    def _varies(self, match: _Match) -> bool:
+        """Return whether the items that write an input can be found for each item of its reader, before it starts."""
+        has_own_join = self._tasks[match.read.n].policy.join is not JoinMode.ALL_SUCCEEDED
+        is_unknown = is_late(match.read.path.text) or is_late(match.written.path.text)
+        return bool(_list_item_sources(match.read.pattern)) and not has_own_join and not is_unknown
+
+    def _is_optional(self, match: _Match) -> bool:
+        """Return whether an input is an output that its job need not write."""
+        is_optional = match.written.path.text in self._tasks[match.written.n].spec.get("optional", ())
+        is_input = not match.read.is_listing and self._tasks[match.read.n].name != PUBLISH_TASK_NAME
+        return is_optional and is_input and (match.overlap >= Overlap.SAME_SHAPE or self._is_source(match))
+
+    def _is_source(self, match: _Match) -> bool:
+        return any(
+            one[:2] == (match.read.path.text, match.written.n) for one in self._tasks[match.read.n].item_rule.sources
+        )
+
+    def _find_temporary_writers(self, n: int, matches: Sequence[_Match]) -> set[int]:
+        task, found = self._tasks[n], set[int]()
         for match in matches:
             writer, text = self._tasks[match.written.n], match.written.path.text
             if text not in writer.spec.get("temporary", ()):
                 continue
-            found[match.written.n] = found.get(match.written.n, True) and match.is_same_item
-            if self._tasks[n].name == PUBLISH_TASK_NAME and match.overlap > Overlap.POSSIBLE:
+            found.add(match.written.n)
+            if task.name == PUBLISH_TASK_NAME and match.overlap > Overlap.POSSIBLE:
                 message = f"{text[:200]} is published, so it cannot be temporary; remove it from temporary or publish"
+                self._problems.append(ValidationProblem((*writer.spec_path, "temporary"), message))
+            elif match.read.is_listing and task.for_each and task.for_each.files and self._is_produced(match):
+                message = f"the file with the items of '{task.name}' cannot be temporary, because every run reads it"
                 self._problems.append(ValidationProblem((*writer.spec_path, "temporary"), message))
         return found
 
     def _list_produced(self, n: int, matches: Sequence[_Match]) -> tuple[str, ...]:
         if self._tasks[n].kind is not TaskKind.JOB:
             return ()
-        produced = {match.read for match in matches if not match.read.is_glob and self._is_produced(match)}
+        produced = {match.read for match in matches if not match.read.is_listing and self._is_produced(match)}
         # A template that makes up a whole entry may give a list, of which only some paths are produced.
         texts = (use.path.text for use in self._matcher.inputs.get(n, ()) if use in produced)
         return tuple(dict.fromkeys(text for text in texts if not _is_whole_template(text)))
@@ -572,7 +678,7 @@ class _EdgeBuilder:
             to_stars(match.written.pattern)
             for match in matches
             if self._tasks[n].kind is TaskKind.JOB and self._tasks[match.written.n].kind is TaskKind.JOB
-            if not match.read.is_glob and match.read.path.text not in self._results[n].produced
+            if not match.read.is_listing and match.read.path.text not in self._results[n].produced
             if not self._matcher.is_updater(match.written)
         )
         return tuple(dict.fromkeys(pattern for pattern in patterns if "*" in pattern))
@@ -584,7 +690,9 @@ class _EdgeBuilder:
         if self._matcher.is_updater(written) or (is_staged and written.path.text.endswith("/")):
             return False
         if match.overlap is Overlap.SAME_SHAPE:
-            return not (has_unknowns(written.pattern) and (read.is_glob or has_unknowns(read.pattern)))
+            if self._is_source(match) or TABLES in _list_item_sources(read.pattern):
+                return True
+            return not (has_unknowns(written.pattern) and (read.is_listing or has_unknowns(read.pattern)))
         return match.overlap >= Overlap.INSIDE
 
     def _choose_conditions(self, n: int, matches: Sequence[_Match]) -> dict[int, EdgeCondition | None]:
@@ -593,7 +701,9 @@ class _EdgeBuilder:
             return dict.fromkeys(match.written.n for match in matches)
         by_input: defaultdict[_PathUse, set[int]] = defaultdict(set)
         for match in matches:
-            is_source = (match.read.is_glob or self._matcher.is_updater(match.written)) and not self._is_produced(match)
+            is_source = (match.read.is_listing or self._matcher.is_updater(match.written)) and not self._is_produced(
+                match
+            )
             if (match.overlap > Overlap.POSSIBLE or match.is_same_item) and not is_source:
                 by_input[match.read].add(match.written.n)
         required = {writer for writers in by_input.values() if len(writers) == 1 for writer in writers}
@@ -604,7 +714,7 @@ class _EdgeBuilder:
         return conditions | dict.fromkeys(required)
 
     def _choose_followed(
-        self, n: int, matches: Sequence[_Match], conditions: TaskEdges, read_whole: Collection[int]
+        self, n: int, matches: Sequence[_Match], conditions: TaskEdges
     ) -> dict[int, EdgeCondition | None]:
         """Return the maps whose items the task's items wait for, with the conditions of the edges between the items."""
         task, declared = self._tasks[n], self._declared[n]
@@ -614,6 +724,7 @@ class _EdgeBuilder:
             return explicit | {writer: None if writer in declared else conditions[writer] for writer in writers}
         if task.for_each is None or task.policy.join is not JoinMode.ALL_SUCCEEDED:
             return {}
+        read_whole = {match.written.n for match in matches if not match.is_same_item}
         # A map with its own `for_each` follows another one only if that cannot change what it means.
         followed = {
             writer: conditions[writer]

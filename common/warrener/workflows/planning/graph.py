@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial, reduce
 from graphlib import TopologicalSorter
@@ -16,7 +17,7 @@ from typing import Any, NamedTuple
 
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, format_name
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem
 from warrener.scheduling.joins import (
     ON_ANY_PRODUCER,
     ON_DONE,
@@ -31,7 +32,7 @@ from warrener.scheduling.joins import (
 )
 from warrener.workflows.planning.job_templates import can_use_job_variables, compile_command_template
 from warrener.workflows.spec import workflow as fields
-from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
+from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT, RESERVED_NAMES
 from warrener.workflows.spec.data_fields import iter_data_templates
 from warrener.workflows.spec.job_files import FILE_FIELDS, list_file_locations
 from warrener.workflows.spec.params import ParamSpec, validate_param_value
@@ -159,7 +160,7 @@ def _get_outcomes(upstream: TaskSpec, condition: EdgeCondition | None) -> _Outco
         return frozenset(EdgeCondition("case", (case,)) for case in condition.cases)
     is_switch = upstream.kind is TaskKind.SWITCH
     succeeded = [EdgeCondition("case", (case,)) for case in _list_cases(upstream)] if is_switch else [ON_SUCCEEDED]
-    if condition is None or condition == ON_EACH:
+    if condition is None or condition in (ON_EACH, ON_FINISHED):
         return frozenset(succeeded)
     return frozenset([*succeeded, ON_FAILED] if condition == ON_DONE else [condition])
 
@@ -258,9 +259,7 @@ def collect_references(
 ) -> TaskTemplateReferences:
     """Return the names that a task's templates and expressions refer to. Invalid names are added to `problems`."""
     for_each = task.for_each
-    variables = (
-        (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else for_each.variables
-    )
+    variables = (*(FIRST_ITERATION_CONTEXT if task.repeat is not None else ()), *task.item_rule.names)
     found = NO_REFERENCES
     for templates, extra_names in _iter_task_templates(task):
         found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
@@ -276,7 +275,7 @@ def collect_references(
         *(((*for_each_path, "matrix", name), values) for name, values in for_each.matrix.items()),
     ]
     if isinstance(file := for_each.over, str) and _ITEM_FILE_PATTERN.fullmatch(file):
-        field = "json_lines" if file.endswith(".jsonl") else "lines"
+        field = "json_lines" if file.endswith(".jsonl") else "table" if file.endswith("sv") else "lines"
         message = f"to use each line of a file as an item, write for_each: {{{field}: {file}}}"
         problems.append(ValidationProblem(for_each_path, message))
         return TaskTemplateReferences(found)
@@ -285,13 +284,23 @@ def collect_references(
         for path, text in sources
         if isinstance(text, str)
     ]
-    items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files.items()]
+    items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files]
     listed = iter_strings(for_each.templated_lists, for_each_path)
     items += [(path, text, compile_template) for path, text in listed if "{{" in text]
     return TaskTemplateReferences(found, _collect_template_references(task, items, workflow, numbers, problems))
 
 
 _TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]
+
+
+def list_free_names(task: TaskSpec) -> list[str]:
+    """Return the names in a task's valid templates and expressions that can only be item variables."""
+    found: set[str] = set()
+    for templates, extra_names in _iter_task_templates(task):
+        for _, text, compile_text in templates:
+            with suppress(TemplateError):
+                found |= compile_text(text).references.names.difference(extra_names)
+    return sorted(found.difference(RESERVED_NAMES, FIRST_ITERATION_CONTEXT if task.repeat else ()))
 
 
 def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSource], Sequence[str]]]:
@@ -403,11 +412,6 @@ def build_edges(
     A `finally` task can read the results of regular tasks without an edge, because they have all finished by then.
     """
     referenced, states = references.tasks, references.states
-    if task.for_each is not None and not task.inherits_items and (producer := task.for_each.made_by) is not None:
-        referenced = referenced | {producer}
-        if producer not in numbers:
-            message = f"there is no task '{format_name(producer)}'"
-            problems.append(ValidationProblem((*task.task_path, "for_each", "made_by"), message, producer, numbers))
     if task.policy.is_finally:
         referenced, states = (
             referenced.intersection(workflow.finally_tasks),

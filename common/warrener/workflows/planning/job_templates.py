@@ -7,7 +7,7 @@ parameter, so nothing is rendered twice.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +26,7 @@ from warrener.core.validation_messages import (
     format_name,
     suggest_name,
 )
+from warrener.workflows.planning.item_paths import has_empty_name
 from warrener.workflows.spec.job_files import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, check_declared_path
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -34,9 +35,12 @@ from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import FileList, FilePattern, TemplateError, TemplateOutputBudget, to_text
 from warrener.workflows.templates.shell_scripts import build_option_string_error, compile_script, is_option_string
 
+_PATH_LISTS: Final = {"produced": "inputs", "temporary": "outputs", "optional": "outputs"}
 _HOOK_FIELDS: Final = ("before", "after")
 CAPACITY_KEY: Final = "target capacity"
 """The entry of a job's context that holds `TargetJobSettings.capacity`. No template can name it."""
+GATHERED_KEY: Final = "gathered inputs"
+"""The entry of a job's context that holds `SelectedInputs.gathered`."""
 _FIELDS_WITH_JOB_VARIABLES: Final = frozenset({"shell", "argv", "args", "env", *_HOOK_FIELDS})
 _SCRIPT_LOCATIONS: Final = frozenset({("shell",), *((hook, "shell") for hook in _HOOK_FIELDS)})
 
@@ -108,8 +112,8 @@ class JobRenderer:
     """Whether to leave the templates that need the results of other tasks as they are."""
     _unavailable: set[str] = field(default_factory=set)
     """The job variables that have no value, because their own templates are deferred or have failed."""
-    _outputs: dict[str, Json] = field(default_factory=dict)
-    """The rendered entries of `outputs`, by their text. `temporary` refers to them."""
+    _entries: dict[str, dict[str, Json]] = field(default_factory=dict)
+    """The rendered entries of `inputs` and of `outputs`, by their text. The `_PATH_LISTS` refer to them."""
 
     def render(self) -> dict[str, Json]:
         """Return the job with its templates rendered, and with `inputs` and `outputs` as flat lists."""
@@ -120,7 +124,7 @@ class JobRenderer:
                 files = self._render_files(name)
                 variables[name] = _to_local_paths(files)
                 rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
-            elif name in LITERAL_FIELDS[TaskKind.JOB] or name == "temporary":
+            elif name in LITERAL_FIELDS[TaskKind.JOB] or name in _PATH_LISTS:
                 rendered[name] = value
             elif name not in _FIELDS_WITH_JOB_VARIABLES:
                 rendered[name] = render_value(
@@ -131,9 +135,9 @@ class JobRenderer:
                     self.problems,
                     keep_deferred=self.keep_deferred,
                 )
-        if "temporary" in self.job:
-            files = _flatten([self._outputs[text] for text in self.job["temporary"]])
-            rendered["temporary"] = [file.text if isinstance(file, FilePattern) else file for file in files]
+        for name in _PATH_LISTS.keys() & self.job.keys():
+            files = _flatten([self._entries.get(_PATH_LISTS[name], {}).get(text, text) for text in self.job[name]])
+            rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
         cpus = min(_count_cpus(rendered.get("resources")), self.context.get(CAPACITY_KEY, {}).get("cpus", math.inf))
         self.context = {**self.context, **variables, "resources": {"cpus": cpus}}
         return {
@@ -162,12 +166,17 @@ class JobRenderer:
         is_input = variable == "inputs"
         entries: list[Json] = []
         for text, location in zip(self.job[variable], list_file_locations(self.job, variable), strict=True):
-            if TEMPLATE_OPEN in text:
-                entries.append(self._render_text(text, location, partial(self._render_path, is_input=is_input)))
+            if is_input and (files := self.context.get(GATHERED_KEY, {}).get(text)) is not None:
+                entries.append(
+                    self._render_text(text, location, partial(self._render_gathered, files)) if files else FileList(())
+                )
+            elif TEMPLATE_OPEN in text:
+                entries.append(
+                    self._render_text(text, location, partial(self._render_path, self.context, is_input=is_input))
+                )
             else:
                 entries.append(FilePattern(tuple(text.split("*")), is_input) if "*" in text else text)
-        if not is_input:
-            self._outputs = dict(zip(self.job[variable], entries, strict=True))
+        self._entries[variable] = dict(zip(self.job[variable], entries, strict=True))
         layout = self.job.get(FILE_LAYOUT_FIELD, {}).get(variable)
         names = {
             name: entries[group] if isinstance(group, int) else _flatten([entries[n] for n in group])
@@ -175,22 +184,27 @@ class JobRenderer:
         }
         return FileList(_flatten(entries), names)
 
-    def _render_path(self, text: str, *, is_input: bool) -> str | FilePattern | FileList:
+    def _render_gathered(self, files: Sequence[Mapping[str, Json]], text: str) -> FileList:
+        return _flatten([self._render_path({**self.context, **values}, text, is_input=True) for values in files])
+
+    def _render_path(self, context: Mapping[str, Json], text: str, *, is_input: bool) -> str | FilePattern | FileList:
         """Render an entry of `inputs` or `outputs`. It is a pattern only if its author wrote a `*` in it."""
         template = compile_template(text)
+        if is_input and len(self.job["inputs"]) > 1 and has_empty_name(template, context):
+            return FileList(())
         if any(isinstance(piece, str) and "*" in piece for piece in template.pieces):
             parts = [""]
             for piece in template.pieces:
                 first, *rest = (
                     piece.split("*")
                     if isinstance(piece, str)
-                    else [to_text(evaluate(piece, self.context, self.budget), self.budget)]
+                    else [to_text(evaluate(piece, context, self.budget), self.budget)]
                 )
                 parts[-1:] = [parts[-1] + first, *rest]
             pattern = FilePattern(tuple(parts), is_input)
             _check_path(self.budget.consume_text(pattern.text), is_input=is_input)
             return pattern
-        value = template.render(self.context, self.budget)
+        value = template.render(context, self.budget)
         if isinstance(value, (list, tuple)):
             return FileList(_check_path(path, is_input=is_input) for path in value)
         return _check_path(value, is_input=is_input)

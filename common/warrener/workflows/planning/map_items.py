@@ -1,31 +1,30 @@
-"""Resolves the items of a `for_each` task (a map).
+"""The items of a `for_each` task (a map), and the lists and matrices that give their values.
 
-The items are resolved once and stored in chunks. They are never resolved again implicitly.
-
-If the items are in a file that another task has produced, a worker reads that file in pages, and returns each page as
-the output of one attempt. The matches of a glob are listed in the same way.
+The items are built once (see `item_builder.py`) and stored in chunks. They are never built again implicitly. A worker
+lists the matches of a glob, or reads the files that a `for_each` names, and returns them in pages.
 """
 
 from __future__ import annotations
 
 import itertools
 import json
-import os
 import re
-from codecs import BOM_UTF8
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, BinaryIO
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
-from pydantic_core import from_json
 
 from warrener.core.field_types import Count, ShortString
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.validation_messages import ValidationProblem, describe_value, format_path
+from warrener.scheduling.joins import ON_NOT_FAILED, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
-from warrener.workflows.spec.task_kinds import RelativePath, TaskKindSpec, WorkflowDirectorySpec
-from warrener.workflows.templates.compiler import compile_expression, render_value
+from warrener.workflows.spec.control_flow import get_item_file_error
+from warrener.workflows.spec.globs import get_glob_error, list_wildcards
+from warrener.workflows.spec.task_kinds import TaskKindSpec, WorkflowDirectorySpec
+from warrener.workflows.templates.compiler import compile_expression, compile_template, render_value
 from warrener.workflows.templates.filters import (
     ITEM_COST,
     TemplateCostBudget,
@@ -52,6 +51,84 @@ ItemChunk = tuple[int, str]
 """The index of a chunk's first item, and the chunk's items as a JSON list."""
 
 
+class InputFile(NamedTuple):
+    """A file that an item gathers, or that may turn out not to exist.
+
+    Attributes:
+        path: Its path.
+        values: The values that the gathered variables have for it.
+        writers: The position of a link and the index of an upstream item, for each item that writes it.
+        origin: The line of the table that names it, unless an item writes it.
+    """
+
+    path: str
+    values: Mapping[str, Json]
+    writers: list[tuple[int, int]]
+    origin: str = ""
+
+
+class MapItem(NamedTuple):
+    """An item of a map.
+
+    Attributes:
+        key: Names its task, as in `align[KEY]`.
+        variables: The values for its templates.
+        needs: For each link, the indexes of the upstream items that it waits for. One that it follows is first.
+        outputs: Its declared outputs, with `*` for what is not known before it starts.
+        origin: The lines of the tables that it comes from, as in `samples.csv:3`.
+        files: The files that `select_inputs` must examine, by entry of `inputs`. They are lists once they are stored.
+        is_skipped: Whether it is already known not to run.
+    """
+
+    key: str
+    variables: Mapping[str, Json]
+    needs: Sequence[Sequence[int]] = ()
+    outputs: Sequence[str] = ()
+    origin: str = ""
+    files: Mapping[str, Sequence[InputFile]] = {}
+    is_skipped: bool = False
+
+
+class ItemLink(NamedTuple):
+    """How the items of a task relate to those of an upstream task. Inputs are given as they are written.
+
+    Attributes:
+        task: The name of the upstream task.
+        n: Its number.
+        is_map: Whether it has items. Otherwise it counts as one item.
+        is_followed: Whether the task has the same items, so that `tasks.NAME` means the one with the same key.
+        on: The condition of the dependency, if the task can do without this writer.
+        followed_inputs: The inputs that the item with the same key writes.
+        inputs: The inputs that are looked up among the outputs of all upstream items.
+        optional_inputs: The inputs that are optional outputs or splits.
+        sources: The inputs that get their variables from the upstream items, each with the variables in the output.
+        splits: For each of those that uses a wildcard of the output, that output.
+    """
+
+    task: str
+    n: int
+    is_map: bool
+    is_followed: bool
+    on: str | None
+    followed_inputs: Sequence[str]
+    inputs: Sequence[str]
+    optional_inputs: Sequence[str]
+    sources: Mapping[str, Sequence[str]]
+    splits: Mapping[str, str]
+
+    def get_condition(self, *, is_first: bool) -> EdgeCondition | None:
+        """Return the condition of the edge from one of the upstream items that an item needs."""
+        if self.is_followed and is_first:
+            return EdgeCondition(self.on) if self.on else None
+        return ON_NOT_FAILED  # `select_inputs` decides what a skipped writer means.
+
+
+def get_item_fields(unresolved_spec: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return the `for_each` fields of a map, or the like of a single task that gathers or reads optional outputs."""
+    fields: Mapping[str, Json] = unresolved_spec.get("for_each") or unresolved_spec.get("gather", {})
+    return fields
+
+
 def bind_item(fields: Mapping[str, Json], item: Json) -> dict[str, Json]:
     """Return the template variables for one item. With `unpack`, each entry of the item is a variable too."""
     return {fields["as"]: item, **(item if fields.get("unpack") else {})}
@@ -59,23 +136,19 @@ def bind_item(fields: Mapping[str, Json], item: Json) -> dict[str, Json]:
 
 def has_reader(fields: Mapping[str, Json]) -> bool:
     """Return whether a worker has to read or list the items of a map."""
-    return "made_by" in fields or "glob" in fields
+    return "source" in fields
 
 
-def list_followed_maps(fields: Mapping[str, Json]) -> list[Mapping[str, Any]]:
-    """Return the maps that a planned map follows item by item.
-
-    Each has the name `task` and the number `of`, and `first` is the number of the map that stores its list. If it may
-    be skipped in favour of another one, `on` is the condition of the edges between the items.
-    """
-    return [fields, *fields.get("also", ())] if "of" in fields else []
+def list_links(fields: Mapping[str, Json]) -> list[ItemLink]:
+    """Return the links in the result of `get_item_fields`."""
+    return [*map(ItemLink._make, fields.get("links", ()))]
 
 
-def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
-    """Return the items that the `for_each` fields define.
+def resolve_values(fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
+    """Return the values of the items in a list or a matrix.
 
     Raises:
-        TemplateError: If an expression fails, if there are too many items, or if two items have the same key.
+        TemplateError: If an expression fails, or if there are too many items.
     """
     if fields.get("templated"):  # Only lists written by the workflow's author have this flag. Data is never rendered.
         fields = {**fields, **_render_lists(fields, context, budget)}
@@ -86,14 +159,14 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
     )
     if size := fields.get("batch"):
         items = [items[n : n + size] for n in range(0, len(items), size)]
-    max_items = fields.get("max_items", DEFAULT_MAX_ITEMS)
-    if len(items) > max_items:
-        raise TemplateError(
-            f"{len(items):,} items exceed max_items ({max_items:,}); raise max_items if this is intended"
-        )
-    if "key" in fields:
-        _validate_unique_keys(fields, items, context, budget.eval_budget)
+    check_item_count(fields, len(items))
     return items
+
+
+def check_item_count(fields: Mapping[str, Json], count: int) -> None:
+    """Raise `TemplateError` if a map may not have this many items."""
+    if count > (max_items := fields.get("max_items", DEFAULT_MAX_ITEMS)):
+        raise TemplateError(f"{count:,} items exceed max_items ({max_items:,}); raise max_items if this is intended")
 
 
 def _render_lists(
@@ -156,25 +229,21 @@ def _matches_subset(item: Mapping[str, Json], subset: Mapping[str, Json]) -> boo
     return all(name in item and item[name] == value for name, value in subset.items())
 
 
-def _validate_unique_keys(
-    fields: Mapping[str, Json], items: Sequence[Json], context: Mapping[str, Json], eval_budget: TemplateCostBudget
-) -> None:
-    if len(items) > MAX_KEYED_ITEMS:
-        message = f"{len(items):,} items are too many for a custom key; remove key to identify items by their index"
-        raise TemplateError(message)
-    first: dict[str, int] = {}
-    for n, item in enumerate(items):
-        key = get_item_key(fields, n, item, context, eval_budget)
-        if first.setdefault(key, n) != n:
-            raise TemplateError(f"items {first[key]} and {n} have the same key, {describe_value(key)}")
+def iter_items(
+    fields: Mapping[str, Json], values: Sequence[Json], context: Mapping[str, Json], eval_budget: TemplateCostBudget
+) -> Iterator[MapItem]:
+    """Yield an item for each value. Without a `key`, distinct short strings name their items, and indexes all others.
 
-
-def has_natural_keys(fields: Mapping[str, Json], items: Sequence[Json]) -> bool:
-    """Return whether the items of a map are named by their values, which must then be distinct short strings."""
-    if "key" in fields or not items or _get_natural_key(fields, items[0]) is None:
-        return False
-    keys = {_get_natural_key(fields, item) for item in items}
-    return None not in keys and len(keys) == len(items)
+    Raises:
+        TemplateError: If the `key` expression fails, or gives an invalid or a duplicate key.
+    """
+    if "key" in fields:
+        unnamed = [MapItem("", bind_item(fields, value)) for value in values]
+        keys: Iterable[Json] = list_custom_keys(fields["key"], unnamed, context, eval_budget)
+    else:
+        natural = [*itertools.takewhile(bool, (_get_natural_key(fields, value) for value in values))]
+        keys = natural if len({*natural}) == len(values) else map(str, range(len(values)))
+    return (MapItem(key, bind_item(fields, value)) for key, value in zip(keys, values, strict=True))
 
 
 def _get_natural_key(fields: Mapping[str, Json], item: Json) -> str | None:
@@ -185,40 +254,32 @@ def _get_natural_key(fields: Mapping[str, Json], item: Json) -> str | None:
     return key if _NATURAL_KEY_PATTERN.fullmatch(key) else None
 
 
-def get_item_key(
-    fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], eval_budget: TemplateCostBudget, *,
-    is_natural: bool = False,
-) -> str:  # fmt: skip
-    """Return the key that names the task of a `for_each` item.
-
-    Args:
-        fields: The map's `for_each` fields.
-        n: The item's index, which is the key if there is no better one.
-        item: The item's value.
-        context: The variables for a `key` expression.
-        eval_budget: Accumulates the cost of evaluating that expression.
-        is_natural: The result of `has_natural_keys` for the map's whole list.
-
-    Raises:
-        TemplateError: If the `key` expression fails or gives an invalid key.
-    """
-    if "key" not in fields:
-        return (is_natural and _get_natural_key(fields, item)) or str(n)
-    budget = TemplateOutputBudget(eval_budget=eval_budget)
-    key = to_text(compile_expression(fields["key"]).render({**context, **bind_item(fields, item)}, budget), budget)
-    if not 0 < len(key) <= _MAX_KEY_LENGTH or not key.isprintable() or "]" in key:
-        message = (
-            f"the key of item {n} is {describe_value(key)}; "
-            f"a key must have 1 to {_MAX_KEY_LENGTH} printable characters, and no ']'"
-        )
+def list_custom_keys(
+    expression: str, items: Sequence[MapItem], context: Mapping[str, Json], eval_budget: TemplateCostBudget
+) -> list[str]:
+    """Evaluate a `key` expression for each item. Raise `TemplateError` unless all keys are valid and distinct."""
+    if len(items) > MAX_KEYED_ITEMS:
+        message = f"{len(items):,} items are too many for a custom key; remove key to identify items by their index"
         raise TemplateError(message)
-    return key
+    first: dict[str, int] = {}
+    for n, item in enumerate(items):
+        budget = TemplateOutputBudget(eval_budget=eval_budget)
+        key = to_text(compile_expression(expression).render({**context, **item.variables}, budget), budget)
+        if not 0 < len(key) <= _MAX_KEY_LENGTH or not key.isprintable() or "]" in key:
+            raise TemplateError(
+                f"the key of item {item.origin or n} is {describe_value(key)}; "
+                f"a key must have 1 to {_MAX_KEY_LENGTH} printable characters, and no ']'"
+            )
+        if (other := first.setdefault(key, n)) != n:
+            both = f"{items[other].origin or other} and {item.origin or n}"
+            raise TemplateError(f"items {both} have the same key, {describe_value(key)}")
+    return [*first]
 
 
-def chunk_items(items: Sequence[Json]) -> Iterator[ItemChunk]:
+def chunk_items(items: Sequence[MapItem]) -> Iterator[ItemChunk]:
     """Split the items of a `for_each` task into JSON chunks of limited size, for storage in the database."""
     for start in range(0, len(items), CHUNK_MAX_ITEMS):
-        chunk = items[start : start + CHUNK_MAX_ITEMS]
+        chunk = [item if any(item[2:]) else item[:2] for item in items[start : start + CHUNK_MAX_ITEMS]]
         # This is ten times faster than encoding each item separately.
         if len(text := dump_json(chunk)) <= CHUNK_MAX_CHARS:
             yield start, text
@@ -239,128 +300,88 @@ def _chunk_by_length(items: Sequence[Json], start: int) -> Iterator[ItemChunk]:
         yield start, f"[{','.join(texts)}]"
 
 
-def parse_item_chunk(text: str) -> list[Json]:
-    """Return the `for_each` items in a stored JSON chunk."""
-    found: list[Json] = json.loads(text)
-    return found
+def parse_item_chunk(text: str) -> list[MapItem]:
+    """Return the items in a stored chunk."""
+    return [*itertools.starmap(MapItem, json.loads(text))]
 
 
 MAX_ITEM_FILE_BYTES = 16 * 1024 * 1024
-MAX_ITEM_FILE_LINES = 250_000
-"""The maximum number of non-blank lines in an item file. The scheduler builds the item list in a single tick."""
+"""The maximum total size of the files that one `for_each` names."""
+MAX_GLOB_MATCHES = 250_000
 PAGE_BYTES = MAX_OUTPUT_BYTES - 1024
-"""The maximum total size of the items in one page, as JSON."""
+"""The maximum total size of the entries in one page, as JSON."""
+_MAX_PATH_LENGTH = 4_096
 
 
-class ItemFileCursor(BaseModel):
-    """The position in a `for_each` item file at which the next page of items starts.
-
-    `version` is a part of the file's digest, which reveals a change between two pages. A glob uses
-    only `after`, the last path of the previous page.
-    """
+class ListingCursor(BaseModel):
+    """Where the next page of a listing starts. `version` reveals that a file has changed between two pages."""
 
     model_config = ConfigDict(frozen=True, defer_build=True)
 
-    start_bytes: int = Field(default=0, ge=0, le=2**50)
-    line: Count = 1
-    version: ShortString | None = None
     after: str = Field(default="", max_length=8_192)
+    version: ShortString | None = None
 
 
-class ItemFilePage(BaseModel):
-    """One page of `for_each` items read from a file. `next` is where the next page starts, or None at the end."""
+class ListingPage(BaseModel):
+    """Some matches of a glob, or pieces of files, each as the file's position and a text. `next` is None at the end."""
 
     model_config = ConfigDict(frozen=True, defer_build=True)
 
     items: list[Json]
-    next: ItemFileCursor | None
+    next: ListingCursor | None
 
 
-class GlobListingSpec(WorkflowDirectorySpec):
-    """The glob of a `for_each`, and where to look for its matches."""
+class ItemSourceSpec(WorkflowDirectorySpec):
+    """The glob or the files of a `for_each`, and where to look for them."""
 
-    pattern: str
+    pattern: str = ""
+    files: tuple[str, ...] = ()
+    produced: tuple[int, ...] = ()
+    """The positions of the `files` that an upstream task writes, and that never come from the workflow's directory."""
     in_run: bool = False
     """Whether to search the outputs of upstream tasks too, which a map without dependencies does not do."""
     task_queue: str = ""
     """The queue of the map's items. An absolute pattern is matched on the host where they run."""
 
 
-class ReadItemFileSpec(TaskKindSpec):
-    """A request to a worker to read one page of `for_each` items, from the file `read` or from a `glob`.
+class ListingSpec(TaskKindSpec):
+    """A request to a worker for one `ListingPage`. Only schedulers and dry runs create it.
 
-    Only the scheduler creates it.
-
-    `item_count` and `item_bytes` are the number and the size of the items on the previous pages.
+    `item_count` and `item_bytes` are the number and the size of the entries on the previous pages.
     """
 
-    read: RelativePath | None = None
-    glob: GlobListingSpec | None = None
-    is_json: bool = False
-    max_items: Count = MAX_ITEM_FILE_LINES
-    cursor: ItemFileCursor = ItemFileCursor()
+    source: ItemSourceSpec
+    table_map: dict[str, Json] | None = None
+    """A part of the unresolved spec of a map over a table, with which the worker checks that its inputs exist."""
+    max_items: Count = MAX_GLOB_MATCHES
+    cursor: ListingCursor = ListingCursor()
     item_count: Count = 0
     item_bytes: Count = 0
     is_complete: bool = False
     """Whether the last page has been stored."""
 
-
-def get_glob_page(items: Mapping[str, Json], cursor: ItemFileCursor) -> ItemFilePage:
-    """Return the next page of a glob's items, which are given by path and in order."""
-    page: list[Json] = []
-    last, available_bytes = cursor.after, PAGE_BYTES
-    for path, item in items.items():
-        if path > cursor.after:
-            length = len(json.dumps(item)) + 2
-            if page and length + len(json.dumps(path)) > available_bytes:
-                return ItemFilePage(items=page, next=ItemFileCursor(after=last))
-            page.append(item)
-            last, available_bytes = path, available_bytes - length
-    return ItemFilePage(items=page, next=None)
+    def join_pages(self, entries: Sequence[Json]) -> Sequence[Json]:
+        """Return what `build_items` needs as `listed`, given the entries of all pages."""
+        files = enumerate(self.source.files)
+        return [(name, "".join(text for of, text in entries if of == n)) for n, name in files] or entries
 
 
-def read_item_page(file: BinaryIO, cursor: ItemFileCursor, digest: str, *, is_json: bool) -> ItemFilePage:
-    """Read one page of items from a regular file, skipping blank lines. Raise `ValueError` if the file is invalid."""
-    version = _check_file_version(file, digest[:32], cursor.version)
-    items: list[Json] = []
-    start, number, available_bytes = file.seek(cursor.start_bytes), cursor.line, PAGE_BYTES
-    while start <= MAX_ITEM_FILE_BYTES and (line := file.readline(PAGE_BYTES + 1)):
-        _validate_line_length(len(line), number)
-        if line.removeprefix(BOM_UTF8).strip():
-            item, length = _parse_item(line, number, is_json=is_json)
-            available_bytes -= length
-            if available_bytes < 0:
-                break
-            items.append(item)
-        start, number = start + len(line), number + 1
-    return ItemFilePage(
-        items=items,
-        next=ItemFileCursor(start_bytes=start, line=number, version=version) if available_bytes < 0 else None,
-    )
+def build_listing(spec: Mapping[str, Json], context: Mapping[str, Json], task_queue: str = "") -> ListingSpec:
+    """Return the request for the first page of a map's glob or files. Raise `TemplateError` if a path is invalid."""
+    fields, source = spec["for_each"], spec["for_each"]["source"]
 
+    def render(text: str) -> Json:
+        return compile_template(text).render(context, TemplateOutputBudget(TemplateCostBudget(), _MAX_PATH_LENGTH))
 
-def _check_file_version(file: BinaryIO, version: str, expected: str | None) -> str:
-    stats = os.fstat(file.fileno())
-    if expected not in (None, version):
-        raise ValueError("the file changed while it was being read; add every task that writes it to needs")
-    if stats.st_size > MAX_ITEM_FILE_BYTES:
-        raise ValueError(f"the file has {stats.st_size:,} bytes, and the maximum is {MAX_ITEM_FILE_BYTES:,}; split it")
-    return version
-
-
-def _parse_item(line: bytes, number: int, *, is_json: bool) -> tuple[Json, int]:
-    """Parse one line of a `for_each` item file. Return the item and its size in bytes as JSON."""
-    try:
-        text = line.decode("utf-8-sig").rstrip("\r\n")
-        item = from_json(text) if is_json else text
-        length = len(json.dumps(item, allow_nan=False)) + 1
-    except ValueError as error:
-        expected = "JSON; write one value on each line" if is_json else "text; write it in UTF-8"
-        raise ValueError(f"line {number:,} is not {expected}") from error
-    _validate_line_length(length, number)
-    return item, length
-
-
-def _validate_line_length(length: int, number: int) -> None:
-    if length > PAGE_BYTES:
-        raise ValueError(f"line {number:,} has more than {PAGE_BYTES:,} bytes as JSON; pass large data in files")
+    if "pattern" in source:
+        glob = render(source["pattern"])
+        if list_wildcards(glob) != list_wildcards(source["pattern"]) or "{{" in glob or get_glob_error(glob):
+            raise TemplateError(f"the glob is {describe_value(glob)}, but a value in a glob cannot contain *, {{ or }}")
+        most = min(MAX_GLOB_MATCHES, fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1))
+        return ListingSpec(source=source | {"pattern": glob, "task_queue": task_queue}, max_items=most)
+    files = [*map(render, source["files"])]
+    for message in filter(None, map(get_item_file_error, files)):
+        raise TemplateError(message)
+    is_checked = "table" in fields and "awaits" not in spec.get("item_data", ())
+    table_map = {name: spec[name] for name in ("task", "known", "for_each")} if is_checked else None
+    return ListingSpec(source=source | {"files": [*map(normalize_path, files)]}, table_map=table_map)

@@ -19,6 +19,7 @@ from jinja2 import nodes
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.manifest import matches_glob
+from warrener.workflows.spec.control_flow import ItemVariable
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import Template, TemplateReferences, compile_template
@@ -45,7 +46,7 @@ class Unknown(NamedTuple):
     """
 
     expression: str
-    source: int | None
+    source: str | None
     has_slashes: bool
 
 
@@ -55,18 +56,17 @@ PathPattern = str | tuple[_Part, ...]
 _ANYTHING: Final = Unknown("", None, has_slashes=True)
 
 
-class ItemScope(NamedTuple):
-    """The item variables that a task's paths can use.
+ItemScope = tuple[ItemVariable, ...]
+"""The item variables that a task's paths can use."""
 
-    Attributes:
-        source: Identifies the list of items.
-        variables: The names of the variables.
-        glob: The glob that gives the items, if each item is one of its matches.
-    """
 
-    source: int
-    variables: frozenset[str]
-    glob: str | None = None
+def is_late(text: str) -> bool:
+    """Return whether a declared path uses a value that is known only when its task starts."""
+    try:
+        references = compile_template(text).references
+    except TemplateError:
+        return False
+    return references.is_deferred or references.attempt
 
 
 class PathParser:
@@ -129,17 +129,19 @@ class PathParser:
         elif not (references.is_deferred or references.attempt or references.names):
             return (expression,)
         has_slashes = not (isinstance(node, nodes.Filter) and node.name in _SINGLE_NAME_FILTERS)
-        if scope is None or references.names.isdisjoint(scope.variables):
+        if (variable := next((one for one in scope or () if one.name in references.names), None)) is None:
             return (Unknown(expression, None, has_slashes),)
-        if scope.glob is not None and isinstance(node, nodes.Name):
-            if f"{{{node.name}}}" in scope.glob:
-                return (Unknown(expression, scope.source, has_slashes=False),)
-            for pattern in self.parse(to_star_pattern(scope.glob), None):  # The item is a path that the glob matches.
+        if variable.glob is not None and isinstance(node, nodes.Name):
+            if f"{{{node.name}}}" in variable.glob:
+                return (Unknown(expression, variable.source, has_slashes=False),)
+            for pattern in self.parse(
+                to_star_pattern(variable.glob), None
+            ):  # The item is a path that the glob matches.
                 return tuple(
-                    Unknown(f"*{n}", scope.source, has_slashes=False) if part == "*" else part
+                    Unknown(f"*{n}", variable.source, has_slashes=False) if part == "*" else part
                     for n, part in enumerate(pattern)
                 )
-        return (Unknown(expression, scope.source, has_slashes),)
+        return (Unknown(expression, variable.source, has_slashes),)
 
 
 def _normalize(parts: Sequence[_Part]) -> PathPattern:

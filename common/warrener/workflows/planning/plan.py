@@ -28,12 +28,11 @@ from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     MAX_ITEMS_CHARS,
     ItemChunk,
-    bind_item,
     chunk_items,
-    has_natural_keys,
     has_reader,
-    list_followed_maps,
-    resolve_items,
+    iter_items,
+    list_links,
+    resolve_values,
 )
 from warrener.workflows.planning.unresolved_spec import render_spec, validate_spec
 from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
@@ -113,7 +112,7 @@ class TaskPlan:
     """The entries of `needs` that follow only from files."""
     temporary_needs: Mapping[str, bool] = field(default_factory=dict)
     """The tasks whose temporary outputs this task may read, by name. True means that each item reads only those of the
-    item that it follows."""
+    items that it needs."""
 
     @property
     def spec_path(self) -> JsonPath:
@@ -148,12 +147,9 @@ def _renumber_task(task: TaskPlan, new_numbers: Sequence[int], numbers: Mapping[
     spec, text = task.spec, task.spec_json
     if task.is_unresolved:
         spec = {**spec, "task_numbers": {name: numbers[name] for name in spec["task_numbers"]}}
-        if "of" in (for_each := spec.get("for_each", {})):
-            first, *others = (
-                {**link, "of": new_numbers[link["of"]], "first": new_numbers[link["first"]]}
-                for link in list_followed_maps(for_each)
-            )
-            spec["for_each"] = first | ({"also": others} if others else {})
+        for name in spec.keys() & {"for_each", "gather"}:
+            if links := [[*link._replace(n=numbers[link.task])] for link in list_links(spec[name])]:
+                spec[name] = {**spec[name], "links": links}
         text = dump_json(spec)
     return replace(
         task, n=new_numbers[task.n], needs=tuple(new_numbers[n] for n in task.needs), spec=spec, spec_json=text,
@@ -190,7 +186,7 @@ class ParsedTask:
     repeat: Mapping[str, Json] | None = None
     """The `repeat` settings, as returned by `RepeatSpec.to_dict`."""
     data: Mapping[str, Json] = field(default_factory=dict)
-    """The task's data fields, as returned by `split_map_data`."""
+    """The task's data fields, as returned by `split_map_data`, and `gather` (see `get_item_fields`)."""
 
     @property
     def spec_path(self) -> JsonPath:
@@ -286,6 +282,7 @@ def validate_constant_templates(
             task.is_constant
             or task.when
             or task.for_each
+            or "gather" in task.data
             or references.params
             or references.run
             or references.is_deferred
@@ -354,7 +351,7 @@ def _render_or_defer(
     """
     plan, path, references = task.plan, task.spec_path, task.references
     guarded = task.when is not None and not _is_true_at_submission(task, known, eval_budget, problems)
-    if not guarded:
+    if not guarded and "gather" not in task.data:
         context, is_deferred = {**known, "attempt": 1, **FIRST_ITERATION_CONTEXT}, references.is_deferred
         rendered = render_spec(
             plan.kind, plan.spec, context, path, problems, eval_budget=eval_budget, keep_deferred=is_deferred
@@ -375,15 +372,17 @@ def _plan_map(
 ) -> TaskPlan:
     """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
     plan, fields, when = task.plan, dict(for_each.fields), task.when
-    follows = "of" in fields  # The task follows the items of another map.
+    # Variables from other maps may multiply the items.
+    is_listed = fields.keys() & {"over", "matrix"} and not any(link.sources for link in list_links(fields))
     if when is not None and for_each.is_when_per_item:
         fields["when"], when = when, None  # The condition is evaluated for each item.
     elif when is not None and _is_true_at_submission(task, known, eval_budget, problems):
         when = None
     chunks: tuple[ItemChunk, ...] = ()
-    if when is None and not for_each.references.is_deferred and not follows and not has_reader(fields):
+    if when is None and not for_each.references.is_deferred and is_listed:
         try:
-            items = resolve_items(fields, known, TemplateOutputBudget(eval_budget, MAX_ITEMS_CHARS))
+            values = resolve_values(fields, known, TemplateOutputBudget(eval_budget, MAX_ITEMS_CHARS))
+            items = [*iter_items(fields, values, known, eval_budget)]
         except TemplateError as problem:
             problems.append(ValidationProblem(("tasks", plan.name, "for_each"), str(problem)))
             return plan
@@ -391,10 +390,8 @@ def _plan_map(
         fields = {name: value for name, value in fields.items() if name not in ITEM_SOURCE_FIELDS} | {
             "size": len(items)
         }
-        if has_natural_keys(fields, items):
-            fields["natural_keys"] = True
         if items and "when" not in fields:
-            _validate_rendered_spec(task, {**known, "attempt": 1, **bind_item(fields, items[0])}, eval_budget, problems)
+            _validate_rendered_spec(task, {**known, "attempt": 1, **items[0].variables}, eval_budget, problems)
     else:
         task = replace(task, references=task.references | for_each.references)
     unresolved_spec = _build_unresolved_spec(task, known, when=when, for_each=fields)
@@ -454,7 +451,7 @@ def _is_true_at_submission(
 ) -> bool:
     """Return whether a task's `when` condition is already known to be true at submission."""
     assert task.when is not None
-    if compile_expression(task.when).references.is_deferred:
+    if "gather" in task.data or compile_expression(task.when).references.is_deferred:
         return False
     try:
         return evaluate_condition(task.when, known, TemplateOutputBudget(eval_budget=eval_budget))

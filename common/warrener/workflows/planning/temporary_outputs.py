@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem
-from warrener.files.manifest import has_overlap
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.planning.file_dependencies import TaskFileDependencies, is_task_result
 from warrener.workflows.planning.graph import TaskEdges
@@ -33,7 +32,6 @@ def find_temporary_problems(tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges
     for n, task in enumerate(tasks):
         for path in list_declared_paths(task, "outputs"):
             writers.setdefault(path.text.rstrip("/"), []).append(n)
-    item_files = [(task.for_each.made_by, task) for task in tasks if task.for_each and task.for_each.made_by]
     for n, task in producers.items():
         location, temporary = (*task.spec_path, "temporary"), task.spec["temporary"]
         conflicts = {
@@ -51,11 +49,6 @@ def find_temporary_problems(tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges
                 message = f"'{tasks[writer].name}' overwrites {text[:200]}, so the temporary outputs could not be"
                 yield ValidationProblem(location, f"{message} created again; give the new version another name")
                 break
-        for reader in (reader for made_by, reader in item_files if made_by == task.name):
-            assert reader.for_each is not None
-            if has_overlap(reader.for_each.files.values(), temporary):
-                message = f"the file with the items of '{reader.name}' cannot be temporary, because every run reads it"
-                yield ValidationProblem(location, message)
 
 
 def list_temporary_needs(
@@ -67,14 +60,14 @@ def list_temporary_needs(
     because it gets all of their outputs, and those from whose results a job takes the path of an input.
     """
     task, own = tasks[n], files.get(n, _NO_FILES)
-    found = {writer: is_same_item and writer in own.followed for writer, is_same_item in own.temporary_writers.items()}
+    found = {writer: writer in own.by_item for writer in own.temporary_writers}
     if task.kind is TaskKind.JOB and not any(map(task.spec.get, ("inputs", "function"))):
         found |= {need: need in own.followed for need in edges[n] if _has_temporary(tasks[need])}
     elif any(is_task_result(path.text) for path in list_declared_paths(task, "inputs")):
         # A task without output files may pass on a path that it got from another task.
         sources = find_downstream(edges[n], lambda m: () if tasks[m].spec.get("outputs") else edges[m])
         found = {m: m in own.followed for m in sources if _has_temporary(tasks[m])} | found
-    return {tasks[writer].name: is_same_item for writer, is_same_item in sorted(found.items())}
+    return {tasks[writer].name: is_by_item for writer, is_by_item in sorted(found.items())}
 
 
 def _has_temporary(task: TaskSpec) -> bool:

@@ -32,8 +32,9 @@ from warrener.core.validation_messages import (
     to_source_path,
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
-from warrener.workflows.planning.job_templates import CAPACITY_KEY, JobRenderer
-from warrener.workflows.planning.map_items import bind_item
+from warrener.workflows.planning.item_paths import UNKNOWN, list_variables
+from warrener.workflows.planning.job_templates import CAPACITY_KEY, GATHERED_KEY, JobRenderer
+from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition, render_value
@@ -66,7 +67,7 @@ def has_fast_inputs(row: TaskRow) -> bool:
 
 
 def build_item_spec(
-    unresolved_spec: Mapping[str, Json], item: Json, *, upstream_items: Mapping[str, int] = _EMPTY
+    unresolved_spec: Mapping[str, Json], item: MapItem, *, upstream_items: Mapping[str, int] = _EMPTY
 ) -> dict[str, Json]:
     """Derive the unrendered task spec for one item from the spec of its `for_each` task.
 
@@ -76,7 +77,10 @@ def build_item_spec(
     spec = {name: value for name, value in unresolved_spec.items() if name not in _MAP_ONLY_FIELDS}
     if "item_data" in spec:
         spec["data"] = spec.pop("item_data")
-    spec["item"] = bind_item(fields, item)
+    spec["item"] = item.variables
+    if item.files or UNKNOWN in item.variables.values():
+        gather = {name: fields[name] for name in ("links", "named_lists") if name in fields}
+        spec |= {"gather": {**gather, "files": item.files}, "attempt": True}
     if "when" in fields:
         spec["when"] = fields["when"]
     # The templates stay unresolved, because the upstream item may be rerun with a different output.
@@ -220,6 +224,13 @@ def build_context(
     values = unresolved_spec["known"]
     if "run_status" in unresolved_spec:
         values = {**values, "run": {**values["run"], **unresolved_spec["run_status"]}}
+    if gathered := unresolved_spec.get("gathered"):  # A gathered variable has a value for each file of its first input.
+        lists = {
+            name: [file[name] for file in files]
+            for text, files in reversed(gathered.items())
+            for name in (files[0] if files else list_variables(text))
+        }
+        values = {**values, **lists, GATHERED_KEY: gathered}
     return {**values, "tasks": results, **unresolved_spec.get("item", {}), **item}
 
 

@@ -128,6 +128,7 @@ NON_TEMPLATE_FIELDS = frozenset(
         "cases",
         "kwargs",
         "temporary",
+        "optional",
     }
 )
 """The fields that cannot be given as a template. In other fields, a template is validated once it is rendered."""

@@ -14,7 +14,7 @@ from datetime import timedelta
 from functools import cached_property
 from typing import Annotated, Any, Literal, NamedTuple
 
-from pydantic import AfterValidator, Field, PlainValidator, TypeAdapter, ValidationError, model_validator
+from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
@@ -24,17 +24,20 @@ from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
 from warrener.workflows.spec.base import SpecModel, validate_model
 from warrener.workflows.spec.globs import get_glob_error, is_glob, list_glob_variables
-from warrener.workflows.spec.task_kinds import JOB_VARIABLES, UNRENDERED_CONTEXT, RelativePath
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, check_declared_path
 from warrener.workflows.templates import TEMPLATE_OPEN
 
-_PATH_ADAPTER = TypeAdapter(RelativePath, config={"defer_build": True})
 _PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
 _TEMPLATE_VARIABLES = ("params", "run", "tasks", "attempt", *JOB_VARIABLES)
 _TEMPLATE_KEYWORDS = ("true", "false", "none", "and", "or", "not", "in", "is", "if", "else")
+RESERVED_NAMES = frozenset((*_TEMPLATE_VARIABLES, *_TEMPLATE_KEYWORDS, "awaited", "defer_token"))
+"""The names that cannot be item variables."""
+TABLES = "(tables)"
+"""The `source` of the variables that are columns of a table."""
 
 
 def _validate_variable_name(name: str) -> str:
-    if name in _TEMPLATE_VARIABLES or name in _TEMPLATE_KEYWORDS:
+    if name in RESERVED_NAMES:
         raise ValueError(f"'{name}' is reserved in expressions; choose another name")
     return name
 
@@ -62,12 +65,14 @@ class ForEachSpec(ShortFormModel):
     """The items: a list, an expression that evaluates to a list, or a glob such as `data/{sample}.fastq`."""
     literal: bool = Field(default=False, strict=True)
     """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
+    table: Annotated[tuple[str, ...], Field(max_length=10), OneOrMany()] = ()
+    """A CSV or TSV file with a header, or several to join. Each row is an item, and each column a variable."""
+    group_by: Annotated[tuple[str, ...], Field(max_length=20), OneOrMany()] = ()
+    """Columns of `table`. The rows with equal values in them are one item, which gathers the inputs of all of them."""
     lines: str | None = None
-    """A file with one item per line. It is next to the workflow file, or written by the task in `made_by`."""
+    """A file with one item per line. Like a table, it is in the workflow's directory, or a task writes it."""
     json_lines: str | None = None
     """Like `lines`, but each line is a JSON value."""
-    made_by: str | None = Field(default=None, min_length=1, max_length=128)
-    """The task that writes the item file to the run directory."""
     matrix: dict[str, Any] = Field(default={}, max_length=20)
     """Named lists of values. Every combination of them is an item."""
     include: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
@@ -114,13 +119,13 @@ class ForEachSpec(ShortFormModel):
     @cached_property
     def source_key(self) -> str:
         """A text that is the same for two maps if they declare the same items under the same name."""
-        sources = (self.over, self.literal, self.files, self.made_by, self.matrix, self.include, self.exclude)
+        sources = (self.over, self.literal, self.files, self.matrix, self.include, self.exclude)
         return repr((self.name, self.batch, sources))
 
     def to_fields(self) -> dict[str, Json]:
         """Return the settings in the form in which they are stored with the task."""
         flags = {"templated": bool(self.templated_lists), "unpack": len(self.variables) > 1}
-        declared = self.model_dump(by_alias=True, exclude_defaults=True)
+        declared = self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
         return {"as": self.name, **declared, **{name: True for name, is_set in flags.items() if is_set}}
 
     @property
@@ -134,24 +139,21 @@ class ForEachSpec(ShortFormModel):
         return {field: value for field, value in lists.items() if TEMPLATE_OPEN in dump_json(value)}
 
     @property
-    def files(self) -> dict[str, str]:
-        """The item files, by field name."""
-        named = {"lines": self.lines, "json_lines": self.json_lines}
-        return {field: file for field, file in named.items() if file is not None}
+    def files(self) -> list[tuple[str, str]]:
+        """The files that list the items, each after the name of its field."""
+        named = (("lines", self.lines), ("json_lines", self.json_lines), *(("table", file) for file in self.table))
+        return [(field, file) for field, file in named if file is not None]
 
 
 def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
-    """Yield a problem unless `for_each` has exactly one source of items. The loader has already embedded item files."""
-    if for_each.made_by is not None:
-        yield from _validate_generated_file(for_each, path)
-    elif file := for_each.lines or for_each.json_lines:
-        message = (
-            f"only the submitting client can read {file[:80]}; submit the workflow as a file, "
-            "or list the items in over:"
-        )
-        yield ValidationProblem(path, f"{message}; if a task creates the file, add made_by: TASK")
-    elif (for_each.over is not None) == bool(for_each.matrix):
-        yield ValidationProblem(path, "set either over: with a list, or matrix: with lists to combine")
+    """Yield a problem unless `for_each` has exactly one source of items."""
+    if (for_each.over is not None) + bool(for_each.matrix) + len(dict(for_each.files)) != 1:
+        yield ValidationProblem(path, "set exactly one of over:, table:, lines:, json_lines: and matrix:")
+    for field, file in for_each.files:
+        if TEMPLATE_OPEN not in file and (message := get_item_file_error(file)):
+            yield ValidationProblem((*path, field), message)
+    if (for_each.table and for_each.batch) or (for_each.group_by and not for_each.table):
+        yield ValidationProblem(path, "group the rows of a table with group_by, and other items with batch")
     if for_each.glob is not None:
         yield from _validate_glob(for_each, for_each.glob, path)
     if not for_each.matrix and (for_each.include or for_each.exclude):
@@ -169,22 +171,64 @@ def _validate_glob(for_each: ForEachSpec, glob: str, path: JsonPath) -> Iterator
         yield ValidationProblem(path, message)
 
 
-def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
-    """Yield the problems of a `for_each` whose item file is written by another task (`made_by`).
+def get_item_file_error(path: Json) -> str | None:
+    """Return why the rendered path of a table or of a list of lines is invalid, or None if it is valid."""
+    if not isinstance(path, str) or "*" in path or "://" in path:
+        return f"expected the path of one file, got {describe_value(path)}; for a URL, download it with a stage task"
+    try:
+        check_declared_path(path, is_input=True)
+    except ValueError as error:
+        return str(error)
+    return None
 
-    Templates in the file's path are checked only after they are rendered.
+
+class ItemVariable(NamedTuple):
+    """An item variable. `source` identifies the list that has its values, and `glob` is the glob that gives them."""
+
+    name: str
+    source: str
+    glob: str | None = None
+
+
+class InputSource(NamedTuple):
+    """An output of another task from whose items an input gets the values of its variables.
+
+    Attributes:
+        input: The entry of `inputs`.
+        writer: The number of that task.
+        variables: The variables in the output.
+        split: The output as written, if the input uses one of its wildcards.
+        is_same_item: Whether the input names the output of exactly one item.
     """
-    if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
-        yield ValidationProblem(
-            path, "made_by requires exactly one of lines: and json_lines:, and no other source of items"
-        )
-    for field, file in for_each.files.items():
-        try:
-            _PATH_ADAPTER.validate_python(file, context=UNRENDERED_CONTEXT)
-        except ValidationError:
-            yield ValidationProblem(
-                (*path, field), f"{file[:80]!r} must be a relative path inside the run directory, without '..'"
-            )
+
+    input: str
+    writer: int
+    variables: tuple[str, ...]
+    split: str
+    is_same_item: bool
+
+
+class ItemRule(NamedTuple):
+    """Where the item variables of a task come from; see `planning/item_rules.py`.
+
+    Attributes:
+        variables: The variables that its templates can use.
+        list_id: For a map, a text that is equal for the maps that have the same items.
+        keys: The variables for each value of which it runs.
+        sources: The outputs from which its inputs get variables.
+        wildcards: The new wildcards in its outputs.
+    """
+
+    variables: tuple[ItemVariable, ...] = ()
+    list_id: str = ""
+    keys: tuple[str, ...] = ()
+    sources: tuple[InputSource, ...] = ()
+    wildcards: tuple[str, ...] = ()
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of the `variables`."""
+        return tuple(variable.name for variable in self.variables)
 
 
 class Dependency(NamedTuple):

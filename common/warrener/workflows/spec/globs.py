@@ -8,7 +8,7 @@ can. Matching never backtracks, so no pattern or file name can make it slow.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
@@ -43,8 +43,17 @@ def list_glob_variables(glob: str) -> tuple[str, ...]:
 
 def to_star_pattern(glob: str) -> str:
     """Replace each `{name}` with `*`. Templates are kept."""
+    return _replace_wildcards(glob, lambda _: "*")
+
+
+def to_templates(glob: str) -> str:
+    """Replace each `{name}` with `{{name}}`."""
+    return _replace_wildcards(glob, lambda found: "*" if found[0] == "*" else f"{{{found[0]}}}")
+
+
+def _replace_wildcards(glob: str, replace: Callable[[re.Match[str]], str]) -> str:
     parts = _TEMPLATE_PATTERN.split(glob)
-    return "".join(part if n % 2 else _WILDCARD_PATTERN.sub("*", part) for n, part in enumerate(parts))
+    return "".join(part if n % 2 else _WILDCARD_PATTERN.sub(replace, part) for n, part in enumerate(parts))
 
 
 def get_glob_error(glob: str) -> str | None:
@@ -80,21 +89,27 @@ def match_glob(glob: str, paths: Iterable[str]) -> dict[str, Json]:
         it has one, and a mapping by variable if it has several. If several paths give the same item, as they can for
         `{sample}_R*.fastq`, only the first one is listed.
     """
-    components = [_WILDCARD_PATTERN.split(component) for component in normalize_path(glob).split("/")]
-    variables = list_glob_variables(glob)
+    pattern, wildcards = _WILDCARD_PATTERN.sub("*", normalize_path(glob)), _WILDCARD_PATTERN.findall(glob)
     items: dict[str, Json] = {}
     seen: set[tuple[str, ...]] = set()
     for path in sorted(paths):
-        names, values = path.split("/"), dict[str, str]()
-        if len(names) != len(components) or not all(
-            _match_name(pieces, name, values) for pieces, name in zip(components, names, strict=True)
-        ):
-            continue
-        matched = tuple(values[f"{{{variable}}}"] for variable in variables) or (path,)
-        if matched not in seen:
+        values = bind_wildcards(pattern, wildcards, path)
+        if values is not None and (matched := tuple(values.values()) or (path,)) not in seen:
             seen.add(matched)
-            items[path] = matched[0] if len(matched) == 1 else dict(zip(variables, matched, strict=True))
+            items[path] = matched[0] if len(matched) == 1 else values
     return items
+
+
+def bind_wildcards(pattern: str, wildcards: Sequence[str], path: str) -> dict[str, str] | None:
+    """Return the value of each variable if a path matches a pattern. `wildcards` names each `*` in that."""
+    remaining, values = iter(wildcards), dict[str, str]()
+    if pattern.count("/") != path.count("/") or pattern.count("*") != len(wildcards):
+        return None
+    for component, name in zip(pattern.split("/"), path.split("/"), strict=True):
+        first, *texts = component.split("*")
+        if not _match_name([first, *(piece for text in texts for piece in (next(remaining), text))], name, values):
+            return None
+    return {wildcard[1:-1]: values[wildcard] for wildcard in wildcards if wildcard != "*"}
 
 
 def _match_name(pieces: Sequence[str], name: str, values: dict[str, str]) -> bool:

@@ -16,6 +16,8 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.core.validation_messages import JsonPath, ValidationProblem
 
 FILE_FIELDS: Final = ("inputs", "outputs")
+OUTPUT_LIST_FIELDS: Final = ("temporary", "optional")
+"""The fields that select some entries of `outputs`."""
 FILE_LAYOUT_FIELD: Final = "file_layout"
 """The field of a parsed job that holds `inputs` and `outputs` as written, with each path replaced by its index.
 
@@ -43,15 +45,17 @@ def flatten_files(job: Mapping[str, Json]) -> dict[str, Json]:
     }
 
 
-def resolve_temporary(job: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> dict[str, Json]:
-    """Return a valid job whose `temporary`, if it has any, is a list of entries of its `outputs`."""
-    value, outputs = job.get("temporary"), job.get("outputs")
-    rest = {name: field for name, field in job.items() if name != "temporary"}
+def resolve_output_list(
+    job: Mapping[str, Json], field: str, path: JsonPath, problems: list[ValidationProblem]
+) -> dict[str, Json]:
+    """Return a valid job whose `temporary` or `optional`, if it has that, is a list of entries of its `outputs`."""
+    value, outputs = job.get(field), job.get("outputs")
+    rest = {name: one for name, one in job.items() if name != field}
     if not value:
         return rest
     paths, names = list_paths(outputs), outputs if isinstance(outputs, Mapping) else {}
     if not paths:
-        problems.append(ValidationProblem((*path, "temporary"), "the task has no outputs; declare them in outputs"))
+        problems.append(ValidationProblem((*path, field), "the task has no outputs; declare them in outputs"))
         return rest
     by_key = {_get_path_key(text): text for text in paths}
     found: list[Json] = []
@@ -62,8 +66,8 @@ def resolve_temporary(job: Mapping[str, Json], path: JsonPath, problems: list[Va
             found.append(by_key[_get_path_key(entry)])
         else:
             message = f"{entry[:200]} is neither the name nor the path of one of the task's outputs"
-            problems.append(ValidationProblem((*path, "temporary"), message, entry, [*names, *paths]))
-    return {**rest, "temporary": [*dict.fromkeys(found)]} if found else rest
+            problems.append(ValidationProblem((*path, field), message, entry, [*names, *paths]))
+    return {**rest, field: [*dict.fromkeys(found)]} if found else rest
 
 
 def _get_path_key(text: str) -> str:

@@ -57,7 +57,7 @@ from warrener.scheduling.task_policy import (
     TaskPolicy,
 )
 from warrener.workflows.spec.base import SpecModel, TemplateText
-from warrener.workflows.spec.control_flow import Dependency, DependencySpec, ForEachSpec, RepeatSpec
+from warrener.workflows.spec.control_flow import Dependency, DependencySpec, ForEachSpec, ItemRule, RepeatSpec
 from warrener.workflows.spec.data_fields import CacheField, TaskDataFieldsSpec
 from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflows.spec.params import ParamDeclarations
@@ -339,7 +339,8 @@ class TaskSpec:
     """The items that the task runs for."""
     repeat: RepeatSpec | None = None
     inherits_items: bool = False
-    """Whether the task has no `for_each` of its own, but a copy of that of a map which it follows item by item."""
+    """Whether the task has no `for_each` of its own, but gets its items from other maps."""
+    item_rule: ItemRule = ItemRule()  # noqa: RUF009 - it is immutable
     explicit_fields: frozenset[str] = frozenset()
     """Which of `priority` and `retries` the workflow sets explicitly. A task class does not override them."""
     templated_limits: tuple[LimitUse, ...] = ()

@@ -236,7 +236,7 @@ MAX_FILES_BYTES = 256 * 1024
 _MAX_GLOB_PATTERNS = 20
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
-_MAX_DECLARED_FILES = 1_000
+_MAX_DECLARED_FILES = 10_000
 COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
 """The fields that give the command of a job. A job has exactly one of them."""
 JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
@@ -358,14 +358,21 @@ DeclaredFiles = Annotated[
 """The `inputs` or `outputs` of a job: a path, a list of paths, or a mapping of names to either. The result is flat."""
 
 
-def _validate_temporary(value: Any, info: ValidationInfo) -> tuple[str, ...]:
-    """Check the form of `temporary`. In a definition, `resolve_temporary` then looks its entries up in `outputs`."""
+def _validate_output_list(value: Any, info: ValidationInfo) -> tuple[str, ...]:
+    """Check the form of `temporary` or `optional`. `resolve_output_list` then looks its entries up in `outputs`."""
     if isinstance(value, bool):
         return info.data.get("outputs", ()) if value else ()
     entries = [value] if isinstance(value, str) else value
     if not isinstance(entries, (list, tuple)) or not all(isinstance(entry, str) for entry in entries):
         raise ValueError(f"expected true, or a list of names or paths of outputs, got {describe_value(value)}")
     return tuple(map(normalize_path, entries))
+
+
+_OutputList = Annotated[
+    tuple[str, ...],
+    PlainValidator(_validate_output_list, json_schema_input_type=bool | str | list[str]),
+    PlainSerializer(list),
+]
 
 
 class StageItemSpec(TaskKindSpec):
@@ -701,12 +708,10 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
 
     With `symlink`, every input is a symbolic link, through which the job must not write.
     """
-    temporary: Annotated[
-        tuple[str, ...],
-        PlainValidator(_validate_temporary, json_schema_input_type=bool | str | list[str]),
-        PlainSerializer(list),
-    ] = ()
+    temporary: _OutputList = ()
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""
+    optional: _OutputList = ()
+    """The outputs that the job need not write: their names or paths, or `true` for all. A gather leaves them out."""
     file_layout: SkipJsonSchema[dict[str, Json]] = Field(default={}, exclude=True)
     """How `inputs` and `outputs` were written; see `job_files.py`. It is not part of a dispatch."""
     target: Annotated[str, AfterValidator(_validate_target_name)] | None = None

@@ -48,8 +48,9 @@ from warrener.workflows.spec.control_flow import (
 from warrener.workflows.spec.data_fields import DeferredCompletionSpec, apply_data_settings, parse_task_data
 from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, convert_to_call
 from warrener.workflows.spec.job_files import (
+    OUTPUT_LIST_FIELDS,
     flatten_files,
-    resolve_temporary,
+    resolve_output_list,
 )
 from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.task import (
@@ -109,7 +110,9 @@ class TaskKindSpecParser:
             return None
         if not self._validate(kind, spec, path):
             return None
-        return flatten_files(resolve_temporary(spec, path, self.problems)) if kind is TaskKind.JOB else spec
+        for name in OUTPUT_LIST_FIELDS if kind is TaskKind.JOB else ():
+            spec = resolve_output_list(spec, name, path, self.problems)
+        return flatten_files(spec) if kind is TaskKind.JOB else spec
 
     def validate_retry_growth(
         self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath, *, has_auto_memory: bool

@@ -49,7 +49,7 @@ _TASK_FIELDS: FieldTree = {
     **_mark_rendered("stage", "params", "when", "limits", "produces"),
     "switch": {"on": _RENDERED},
     "external": _mark_rendered("args"),
-    "for_each": _mark_rendered("over", "matrix", "include", "exclude", "key", "lines", "json_lines"),
+    "for_each": _mark_rendered("over", "matrix", "include", "exclude", "key", "table", "lines", "json_lines"),
     "awaits": _AWAITS_FIELDS,
     "cache": _mark_rendered("key"),
     "repeat": _mark_rendered("until"),

@@ -170,8 +170,8 @@ class TargetWorkers:
         from warrener.worker.targets import create_provider
         from warrener_services.job_submission.factory import open_executor
 
-        is_local_glob = request.glob is not None and not str(request.glob["pattern"]).startswith("/")
-        name = "" if is_local_glob else get_queue_target(task_queue) or ""
+        is_local = request.listing is not None and not request.listing["source"].get("pattern", "").startswith("/")
+        name = "" if is_local else get_queue_target(task_queue) or ""
         if name in self._running and (executor := self._running[name].executor) is not None:
             return await executor.examine_jobs(request, env)
         own = self._settings.dump_target_settings() if name == self._settings.default_target else None

@@ -34,7 +34,7 @@ from warrener.events.wait_conditions import (
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.run_throttle import RunThrottle
-from warrener.workflows.planning.map_items import list_followed_maps
+from warrener.workflows.planning.map_items import list_links
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener_services.gateway.explanation_formatting import (
     Explanation,
@@ -206,7 +206,7 @@ def _explain_finally(task: TaskRow, run: RunRow) -> Explanation | None:
 def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explanation | None:
     if not upstream and task.unmet_needs > 1:  # A brief explanation does not read them.
         return Explanation("Waiting for upstream tasks", "It is waiting for several upstream tasks to finish.")
-    followed = {link["of"] for link in list_followed_maps(task.for_each) if "on" not in link}
+    followed = {link.n for link in list_links(task.for_each) if link.is_map and not (link.on or link.splits)}
     unfinished = [row for row in upstream if row.state not in FINAL_TASK_STATES]
     if not unfinished:
         return None
@@ -393,10 +393,12 @@ def _explain_map(task: TaskRow, run: RunRow, context: RunExplanationContext, now
     items, pause = context.maps.get(task.ref), _explain_pause(run, now)
     if items is None:
         return "It is waiting for its items, and finishes when the last one does."
+    if not items.size and (items.ended or "source" not in task.for_each):
+        return pause.text if pause else "The scheduler is building its list of items."
     if not items.size:
         reader = f"See `warrener why '{task.run}/{task.name}[]'`."
-        glob = task.for_each.get("glob")
-        work = f"list {format_one_line(glob['pattern'])}" if glob else "read the file that lists its items"
+        glob = task.for_each["source"].get("pattern")
+        work = f"list {format_one_line(glob)}" if glob else "read the file that lists its items"
         return f"It is waiting for a data staging worker to {work}. {pause.text if pause else reader}"
     counts = f"It is waiting for its items: {items.created:,} of {items.size:,} created, {items.ended:,} finished."
     return f"{counts} {pause.text if pause else _explain_next_item(task, run, items, context)}"
@@ -414,8 +416,8 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapTaskRow, context: R
     fields = task.for_each
     if items.created >= items.size:
         return "It finishes when the last one does."
-    if "of" in fields:
-        followed = format_list([link["task"] for link in list_followed_maps(fields)])
+    if linked := [link.task for link in list_links(fields) if link.is_map]:
+        followed = format_list(linked)
         return f"The next item is created along with the next item of {followed}."
     if (maximum := fields.get("max_parallel")) and items.created - items.ended >= maximum:
         return f"The next item is blocked by a concurrency limit: its `for_each` has `max_parallel: {maximum}`."

@@ -195,7 +195,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
 
 def _serialize_upload_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
     """Serialize the `code_address` field, which holds the signed download address of a task's uploaded files."""
-    digest = (body.get("glob") or body).get("code")
+    digest = (body.get("source") or body).get("code")
     if digest is None or (manifest := tick.tx.uploads.get_manifest(row.project, digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _UPLOAD_URL_TTL).timestamp())

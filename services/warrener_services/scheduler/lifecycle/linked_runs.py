@@ -18,6 +18,7 @@ import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId, TaskRef
@@ -38,6 +39,7 @@ from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.file_requests import check_upstream_files, request_input_digests
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task, load_tasks
 from warrener_services.scheduler.lifecycle.history import get_driver_state
+from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
 from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.lifecycle.waits import get_result_ticket, is_forced, list_run_ancestry
@@ -187,13 +189,15 @@ def _list_upstream(tick: Tick, row: TaskRow, until: datetime | None = None) -> d
     covers the upstream outputs that it copies.
     """
     top = TaskRef(row.run, row.n if row.parent is None else row.parent)
-    needs, tickets = get_dependency_graph(tick, row.run).needs, dict[str, list[str]]()
+    graph, tickets = get_dependency_graph(tick, row.run), dict[str, list[str]]()
     position = None if row.parent is None else row.n - _list_item_numbers(tick, top).start
     pending, seen = [(top.n, position)], set[tuple[int, int | None]]()
     while pending:
         n, index = pending.pop()
-        for task in load_tasks(tick, row.run, needs.get(n, ())):
-            if (step := (task.n, index if needs[n][task.n] else None)) in seen or task.kind == TaskKind.ENV:
+        needed = {} if index is None else graph.list_needed_items(n, index, partial(get_item_needs, tick, row.run))
+        tasks = load_tasks(tick, row.run, graph.needs.get(n, ()))
+        for task, step in ((of, (of.n, one)) for of in tasks for one in needed.get(of.n, [None])):
+            if step in seen or task.kind == TaskKind.ENV:
                 continue
             seen.add(step)
             items = _list_item_numbers(tick, task.ref) if task.for_each else range(0)

@@ -3,16 +3,17 @@
 The item list is computed once and stored. Items become tasks gradually, whenever their ready queue runs low. A long
 list therefore needs task rows only for the items that are active or finished.
 
-A map can *follow* other maps, with `each: true` or through its inputs. Each of its items then depends on the
-corresponding item of each followed map.
+A map is *linked* to the maps whose outputs its items read, or that it follows with `each: true`. Each of its items then
+depends on the upstream items in its `needs` (see `item_builder.py`), and is created as soon as those exist.
 
-A failed item counts only against the `tolerate` of its own map. The item that follows it becomes
-`upstream_failed`, and so does the whole following map unless the followed map succeeds.
+A failed item counts only against the `tolerate` of its own map. The items that need it become `upstream_failed`, and so
+does their whole map unless the upstream map succeeds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+import itertools
+from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -25,7 +26,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskState, 
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.joins import ON_EACH, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
+from warrener.scheduling.joins import ON_EACH, DependencyVerdict, JoinMode, evaluate_edge
 from warrener.scheduling.maps import (
     MAX_ITEMS_PER_TICK,
     count_startable_items,
@@ -34,17 +35,15 @@ from warrener.scheduling.maps import (
     parse_map_policy,
 )
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.workflows.planning.item_builder import Steps, build_items
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
     ItemChunk,
-    bind_item,
+    ItemLink,
+    MapItem,
     chunk_items,
-    get_item_key,
-    has_natural_keys,
     has_reader,
-    list_followed_maps,
-    parse_item_chunk,
-    resolve_items,
+    list_links,
 )
 from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
@@ -54,12 +53,13 @@ from warrener.workflows.planning.unresolved_spec import (
     parse_unresolved_spec,
     resolve_spec,
 )
-from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.filters import TemplateError
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import start_child_run
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
-from warrener_services.scheduler.lifecycle.map_item_readers import collect_lines, start_reader
+from warrener_services.scheduler.lifecycle.linked_items import load_linked_items
+from warrener_services.scheduler.lifecycle.map_item_readers import join_pages, start_reader
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short
 from warrener_services.scheduler.tick.tick import Tick
@@ -76,6 +76,8 @@ Storing the templates and their parameters for each of many skipped items would 
 """
 _COST_PER_BYTE = 50
 """The evaluation cost of writing one byte of a spec. One unit of cost is the time to scan one character."""
+_BUILD_STEPS, _COST_PER_BUILD_STEP = 500, 5_000
+"""The number of steps of `build_items` between two checks of the tick's budgets, and the evaluation cost of each."""
 _CANCEL_BATCH_SIZE = 2_000
 _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
 
@@ -94,34 +96,71 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
     fields = unresolved_spec["for_each"]
     if tick.state.maps.get(row.ref) is not None:
         _wait_for_items(tick, row)
-    elif has_reader(fields):
-        _register_map(tick, ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0)))
-        tick.transition(row, TaskTransition.DEFER, due_at=None)
-    elif "of" in fields:
-        _open_following_map(tick, row, fields)
-    elif "size" in fields:
-        _open_with_items(tick, row, fields, fields["size"], [])
-    else:
-        _compute_items_and_open(tick, row, fields, build_context(unresolved_spec, results))
+    elif "size" in fields and fields.keys().isdisjoint(("links", "outputs")):
+        _open_with_items(tick, row, fields, fields["size"])
+    elif not _end_if_upstream_empty(tick, row, list_links(fields)):
+        active_map = ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0))
+        if has_reader(fields) or not _build_and_open(tick, row, active_map, unresolved_spec, results):
+            _register_map(tick, active_map)
+            tick.transition(row, TaskTransition.DEFER, due_at=None)
 
 
-def _compute_items_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], context: dict[str, Json]) -> None:
+def _build_and_open(
+    tick: Tick, row: TaskRow, active_map: ActiveMap, unresolved_spec: dict[str, Any], results: TaskResults
+) -> bool:
+    """Build as much of a map's list as this tick has time for. If it is complete, start the map and return True."""
+    fields, reader = unresolved_spec["for_each"], active_map.row.reader
+    if active_map.builder is None:
+        listed: Iterable[Json] | None = tick.maps.iter_items(row.ref) if "size" in fields else None
+        if has_reader(fields):
+            listed = join_pages(tick, tick.tx.tasks.load([reader])[reader])
+        context, linked = build_context(unresolved_spec, results), load_linked_items(tick, row.run, fields)
+        budget = tick.cost.new_evaluation_budget()
+        active_map.builder = _to_chunks(
+            build_items(unresolved_spec, context, linked, listed=listed, eval_budget=budget)
+        )
     try:
-        items = resolve_items(fields, context, TemplateOutputBudget(tick.cost.new_evaluation_budget(), MAX_ITEMS_CHARS))
+        for step in itertools.count(1):
+            next(active_map.builder)
+            if step % _BUILD_STEPS == 0:
+                tick.cost.evaluation += _BUILD_STEPS * _COST_PER_BUILD_STEP
+                if tick.cost.is_over_budget or not tick.cpu.allows(row):
+                    return False
+    except StopIteration as stop:
+        size, chunks = stop.value
     except TemplateError as problem:
+        _discard_pages(tick, active_map.row)
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', for_each: {problem}") from problem
-    save_items(tick, row.run, row.n, chunk_items(items))
-    _open_with_items(tick, row, fields, len(items), items)
+    _discard_pages(tick, active_map.row)
+    save_items(tick, row.run, row.n, chunks)
+    _open_with_items(tick, row, fields, size)
+    return True
 
 
-def _open_with_items(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int, items: list[Json]) -> None:
+def _to_chunks(builder: Steps[list[MapItem]]) -> Steps[tuple[int, list[ItemChunk]]]:
+    items, chunks, length = (yield from builder), list[ItemChunk](), 0
+    for chunk in chunk_items(items):
+        yield from itertools.repeat(None, _BUILD_STEPS if chunks else 0)
+        chunks.append(chunk)
+        if (length := length + len(chunk[1])) > 2 * MAX_ITEMS_CHARS:
+            raise TemplateError(
+                f"the items have more than {2 * MAX_ITEMS_CHARS:,} characters; use fewer columns or rows"
+            )
+    return len(items), chunks
+
+
+def _discard_pages(tick: Tick, row: MapTaskRow) -> None:
+    if row.created:
+        save_items(tick, row.run, row.reader.n, ())
+        row.first += 1  # Move the item range past the reader, even if the list turns out to be empty.
+
+
+def _open_with_items(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int) -> None:
     if not size:
         succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, message="it has no items", output="[]")
         return
-    first = tick.get_last_task_number(row.run) + 1
-    is_natural = "natural_keys" in fields or has_natural_keys(fields, items)
-    map_row = MapTaskRow(row.run, row.n, row.shard, first, size, has_natural_keys=is_natural)
-    _register_map(tick, ActiveMap(map_row, parse_map_policy(fields), items=items))
+    map_row = MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, size)
+    _register_map(tick, ActiveMap(map_row, parse_map_policy(fields)))
     _wait_for_items(tick, row)
 
 
@@ -142,7 +181,9 @@ def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> N
     """Store a map's item list, replacing any previous list."""
     rows = [MapItemChunkRow(run, n, first, text) for first, text in chunks]
     removed = {*tick.tx.maps.list_chunk_starts(TaskRef(run, n))} - {row.first for row in rows}
-    if tick.tasks.get_changed(TaskRef(run, n)) is not None:  # This tick may already have saved a different list.
+    if (
+        tick.changes.maps.new_items or tick.changes.maps.removed_items
+    ):  # This tick may already have saved a different list.
         tick.changes.maps.new_items[:] = [
             chunk for chunk in tick.changes.maps.new_items if chunk.n != n or chunk.run != run
         ]
@@ -153,93 +194,37 @@ def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> N
     tick.changes.maps.new_items.extend(rows)
 
 
-def _open_following_map(tick: Tick, row: TaskRow, fields: dict[str, Any]) -> None:
-    """Start a map with the items of the maps that it follows.
-
-    Raises:
-        TaskFailedError: With cause `TEMPLATE`, if those maps do not have the same items.
-    """
-    links = list_followed_maps(fields)
-    # Of several maps that can write the same file, only those that ran count.
-    active = [link for link, _ in _list_followed_rows(tick, row.run, fields)] or links[:1]
-    if any(_end_if_upstream_empty(tick, row, TaskRef(row.run, link["of"])) for link in active):
-        return
-    sizes = {link["first"]: _get_followed_size(tick, row, TaskRef(row.run, link["of"])) for link in active}
-    needs_copy = any("on" in link for link in links)
-    lists = [
-        dump_json(_load_all_items(tick, TaskRef(row.run, owner), size))
-        for owner, size in (sizes.items() if needs_copy or len(sizes) > 1 else ())
-    ]
-    if len({*lists}) > 1:
-        names = " and ".join(link["task"] for link in active)
-        raise TaskFailedError(
-            FailureCause.TEMPLATE,
-            f"task '{row.name}': it follows {names} item by item, but they have different items; "
-            "rerun them with --fresh-items",
-        )
-    if needs_copy:
-        save_items(tick, row.run, row.n, chunk_items(parse_item_chunk(lists[0])))
-    _open_with_items(tick, row, fields, sizes[active[0]["first"]], [])
-
-
-def _list_followed_rows(
-    tick: Tick, run: RunId, fields: Mapping[str, Any]
-) -> list[tuple[Mapping[str, Any], MapTaskRow | None]]:
-    """Return the maps that a map follows with their rows, leaving out the optional ones that have no items."""
-    rows = ((link, get_map_row(tick, TaskRef(run, link["of"]))) for link in list_followed_maps(fields))
-    return [(link, row) for link, row in rows if row is not None or "on" not in link]
-
-
-def _load_all_items(tick: Tick, ref: TaskRef, size: int) -> list[Json]:
-    items: list[Json] = []
-    while len(items) < size:
-        items += tick.maps.get_item_chunk(ref, len(items))[1]
-    return items
-
-
-def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
-    """Skip or fail a map that iterates over another map's items, if that map was skipped or failed without any items.
+def _end_if_upstream_empty(tick: Tick, row: TaskRow, links: Sequence[ItemLink]) -> bool:
+    """Skip or fail a map if a map that it cannot do without was skipped or failed without any items.
 
     This check is needed because the map's join mode may have tolerated that result.
 
     Returns:
         Whether the map was skipped or failed.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if an operator has skipped that map, so that it never had a list.
     """
-    if get_map_row(tick, followed) is not None:
-        return False
-    upstream = tick.tasks.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
-    if upstream.state is TaskState.SKIPPED:
-        tick.transition(row, TaskTransition.SKIP, cause=SkipReason.NEED, message=f"{upstream.name} was skipped")
-    elif upstream.state is not TaskState.SUCCEEDED:
-        _fail_upstream(tick, row, upstream)
-    return upstream.state is not TaskState.SUCCEEDED
+    for link in links:
+        if not link.is_map or tick.maps.get_row(ref := TaskRef(row.run, link.n)) is not None:
+            continue
+        upstream = tick.tasks.load([ref])[ref]
+        if upstream.state is TaskState.SKIPPED and link.on is None:
+            tick.transition(row, TaskTransition.SKIP, cause=SkipReason.NEED, message=f"{upstream.name} was skipped")
+            return True
+        if upstream.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED):
+            _fail_upstream(tick, row, upstream)
+            return True
+        if upstream.output != "[]" and link.on is None and (link.is_followed or link.sources):
+            message = f"{upstream.name} was skipped manually, so it has no items to iterate over; rerun that task"
+            raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message}")
+    return False
 
 
 def _fail_upstream(tick: Tick, row: TaskRow, followed: TaskRow) -> None:
     """Mark a map as `upstream_failed`, with a message that names the first failed map in the chain."""
     first = followed.message if followed.state is TaskState.UPSTREAM_FAILED else None
     tick.transition(row, TaskTransition.UPSTREAM_FAIL, message=first or f"it needs {followed.name}, which has failed")
-
-
-def _get_followed_size(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
-    """Return the number of items in the upstream map that a map follows item by item.
-
-    Raises:
-        TaskFailedError: With cause `TEMPLATE`, if an operator skipped that map, so that it never had an item list.
-    """
-    if (active_map := get_map_row(tick, followed)) is not None:
-        return active_map.size
-    upstream = tick.tasks.get_changed(followed) or tick.tx.tasks.load([followed])[followed]
-    if upstream.output != "[]":
-        message = f"{upstream.name} was skipped manually, so it has no items to iterate over; rerun that task"
-        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message}")
-    return 0
-
-
-def get_map_row(tick: Tick, ref: TaskRef) -> MapTaskRow | None:
-    """Return the row with a map's item counts, including this tick's changes, or None if the task has no items."""
-    row = get_cached_map_row(tick, ref) or tick.tx.maps.load([ref]).get(ref)
-    return row if row is not None and row.size else None
 
 
 def get_cached_map_row(tick: Tick, ref: TaskRef) -> MapTaskRow | None:
@@ -289,7 +274,7 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
 
 def discard_items(tick: Tick, row: TaskRow) -> None:
     """Discard the previous items of a task that was rerun and finished without items."""
-    if row.for_each and (old := get_map_row(tick, row.ref)) is not None:
+    if row.for_each and (old := tick.maps.get_row(row.ref)) is not None:
         tick.maps.save(MapTaskRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
 
@@ -344,39 +329,39 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     if run.state != RunState.RUNNING and not template.policy.is_teardown:
         return  # The map is about to be cancelled.
     if not active_map.row.size:
-        _advance_file_reader(tick, active_map.row, template, run)
+        _advance_list(tick, active_map, template, run)
         return
-    follows = "of" in template.unresolved_spec["for_each"]
-    have_all = follows and _start_following_items(tick, active_map, template, run)
+    is_linked = any(link.is_map for link in list_links(template.unresolved_spec["for_each"]))
+    have_all = is_linked and _start_linked_items(tick, active_map, template, run)
     if have_all or is_exhausted(active_map.row, active_map.policy):
         if active_map.row.ended == active_map.row.created:
             _finish_map(tick, active_map, template)
         elif active_map.policy.fail_fast and not is_tolerated(active_map.row, active_map.policy):
             _cancel_items(tick, active_map)
-    elif not follows:
+    elif not is_linked:
         _start_items(tick, active_map, template, run)
 
 
-def _advance_file_reader(tick: Tick, row: MapTaskRow, template: MapItemTemplate, run: RunRow) -> None:
-    """Start the task that reads a map's items from a file or, once that task has finished, start the map with them."""
-    stored = tick.tx.tasks.load([row.ref, row.reader])
-    task = tick.tasks.get_current(stored[row.ref])
+def _advance_list(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> None:
+    """Start the reader of a map that has no list yet or, if that has finished or is not needed, build the list."""
+    row, spec = active_map.row, template.unresolved_spec
+    task = tick.tasks.load([row.ref])[row.ref]
     tick.maps.save(row, is_new=True)  # Write the whole row, because its first task number changes.
     try:
-        if not row.created:
+        if has_reader(spec["for_each"]) and not row.created:
             start_reader(tick, template, n := tick.get_last_task_number(run.id) + 1)
             row.first, row.created = n, 1
             _add_to_run_counts(tick, run, row, 1)
-        elif row.ended and tick.tasks.get_changed(row.reader) is not None:
-            tick.maps.postponed.add(row.ref)  # Wait until the last page is committed.
-        elif row.ended:
-            save_items(tick, run.id, row.reader.n, ())
-            fields = {**template.unresolved_spec["for_each"], "over": collect_lines(tick, stored[row.reader])}
-            row.first += 1  # Move the item range past the reader, even if the list turns out to be empty.
-            _compute_items_and_open(
-                tick, task, fields, build_context(template.unresolved_spec, template.upstream_results)
-            )
+        elif row.ended == row.created:
+            is_committed = not row.created or tick.tasks.get_changed(row.reader) is None  # This includes the last page.
+            if not (is_committed and _build_and_open(tick, task, active_map, spec, template.upstream_results)):
+                tick.maps.postponed.add(row.ref)
+    except TemplateError as problem:
+        message = f"task '{task.name}', for_each: {problem}"
+        tick.transition(task, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=message)
     except TaskFailedError as error:
+        if error.cause == FailureCause.ERROR:
+            save_items(tick, run.id, row.reader.n, ())
         tick.transition(task, TaskTransition.FAIL, cause=error.cause, message=str(error))
 
 
@@ -390,12 +375,12 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
         tick.throttles.get_capacity(template.task),
     )
     started = 0
-    while started < number and _load_next_items(tick, active_map):
+    while started < number and (items := _list_next_items(tick, active_map, 1)):
         # Check the budget for every item, because an item may be a whole sub-workflow.
         if tick.is_full or tick.cost.is_over_budget or (started and not tick.cpu.allows(run)):
             tick.maps.postponed.add(row.ref)
             break
-        _start_item(tick, active_map, template, active_map.items[row.created - active_map.items_offset])
+        _start_item(tick, active_map, template, items[0])
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
@@ -410,59 +395,57 @@ def _add_to_run_counts(tick: Tick, run: RunRow, row: MapTaskRow, started: int) -
     tick.maps.save(row)
 
 
-def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> bool:
-    """Create the next items of a map that follows other maps item by item, as far as all of those have started theirs.
-
-    Each new item gets a dependency on each of its upstream items.
+def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> bool:
+    """Create the next items of a linked map, as far as the upstream items that they need have been created.
 
     Returns:
         Whether no more items will be created. A fail-fast map can finish before it has started all of its items.
     """
-    row, fields = active_map.row, template.unresolved_spec["for_each"]
-    links = _list_followed_rows(tick, run.id, fields)
-    followed = [followed_row for _, followed_row in links if followed_row is not None]
-    if not followed or len(followed) < len(links):
-        return True  # A followed map is being rerun on its own, and currently has no list.
-    available = min(upstream.created for upstream in followed)
-    indexes = range(row.created, min(available, row.created + MAX_ITEMS_PER_TICK))
-    refs = [[TaskRef(run.id, upstream.first + index) for upstream in followed] for index in indexes]
-    stored = tick.tx.tasks.load([ref for of_item in refs for ref in of_item if tick.tasks.get_changed(ref) is None])
-    started = 0
-    for of_item in refs:
-        if tick.is_full or tick.cost.is_over_budget or not _load_next_items(tick, active_map, links[0][0]["first"]):
+    row, links = active_map.row, list_links(template.unresolved_spec["for_each"])
+    maps = {link.n: found for link in links if link.is_map and (found := tick.maps.get_row(TaskRef(run.id, link.n)))}
+    startable, edges = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]](), 0
+    for item in _list_next_items(tick, active_map, MAX_ITEMS_PER_TICK):
+        needs = [(link, indexes) for link, indexes in zip(links, item.needs, strict=True) if link.is_map and indexes]
+        # An upstream map has no list while it is being rerun on its own.
+        if edges > 5 * MAX_ITEMS_PER_TICK or any(
+            link.n not in maps or max(of) >= maps[link.n].created for link, of in needs
+        ):
             break
-        if started and not tick.cpu.allows(run):
+        refs = [(link, n == of[0], TaskRef(run.id, maps[link.n].first + n)) for link, of in needs for n in of]
+        startable.append((item, refs))
+        edges += len(refs)
+    rows, started = tick.tasks.load({ref for _, refs in startable for *_, ref in refs}), 0
+    for item, refs in startable:
+        if tick.is_full or tick.cost.is_over_budget or (started and not tick.cpu.allows(run)):
             break
-        upstream_items = [
-            (link, tick.tasks.get_changed(ref) or tick.tasks.get_current(stored[ref]))
-            for (link, _), ref in zip(links, of_item, strict=True)
-        ]
-        _start_following_item(
-            tick, active_map, template, active_map.items[row.created - active_map.items_offset], upstream_items
-        )
+        upstream = [(link, is_first, tick.tasks.get_current(rows[ref])) for link, is_first, ref in refs]
+        _start_linked_item(tick, active_map, template, item, upstream)
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
-    if started < len(refs):
-        tick.maps.postponed.add(row.ref)
-    elif row.created < available:
         tick.state.maps.mark_pending(row.ref)
-    return not any(upstream.is_open for upstream in followed) and row.created >= available
+        if template.followers:
+            tick.state.maps.mark_all_pending(run.id)
+    if started < len(startable):
+        tick.maps.postponed.add(row.ref)
+    return not startable and not any(upstream.is_open for upstream in maps.values())
 
 
-def _start_following_item(
-    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: Json,
-    upstream_items: Sequence[tuple[Mapping[str, Any], TaskRow]],
+def _start_linked_item(
+    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: MapItem,
+    upstream_items: Sequence[tuple[ItemLink, bool, TaskRow]],
 ) -> None:  # fmt: skip
-    """Create the task for an item that depends on the corresponding item of each followed map."""
-    row = _build_item_row(active_map, template, f"{template.task.name}[{upstream_items[0][1].name.partition('[')[2]}")
-    numbers = {link["task"]: upstream.n for link, upstream in upstream_items}
+    """Create the task for an item with edges from upstream items, each with whether it is its link's first."""
+    row = _build_item_row(active_map, template, item)
+    numbers = {link.task: upstream.n for link, is_first, upstream in upstream_items if link.is_followed and is_first}
     _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
     row.unmet_needs = len(upstream_items)
     active_map.row.created += 1
     tick.tasks.insert(row)
-    for link, upstream in upstream_items:
-        condition = EdgeCondition(link["on"]) if "on" in link else None
+    if not upstream_items:
+        tick.maps.unstarted_items.append(row)
+    for link, is_first, upstream in upstream_items:
+        condition = link.get_condition(is_first=is_first)
         tick.changes.tasks.new_needs.append((row.run, upstream.n, row.n, condition))
         if upstream.state in FINAL_TASK_STATES:
             tick.maps.finished_upstream_items.append((upstream, condition, row))
@@ -473,14 +456,14 @@ def _start_following_item(
             tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 
 
-def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str) -> TaskRow:
+def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapItem) -> TaskRow:
     """Build the task row for a map's next item."""
     map_task = template.task
     active_map.last_item = TaskRow(
         run=map_task.run,
         n=active_map.row.first + active_map.row.created,
         shard=map_task.shard,
-        name=name,
+        name=f"{map_task.name}[{item.key}]",
         kind=map_task.kind,
         scheduling_key=map_task.scheduling_key,
         workflow=map_task.workflow,
@@ -524,39 +507,26 @@ def get_item_policy(map_task: TaskRow) -> TaskPolicy:
     return map_task.policy.model_copy(update={**map_only, "allow_failure": True})
 
 
-def _load_next_items(tick: Tick, active_map: ActiveMap, source_map: int | None = None) -> bool:
-    """Load the chunk that holds a map's next item. Return False if there is none, or if it is not committed yet.
-
-    `source_map` is the number of the map that owns the list, if that is a different map.
-    """
+def _list_next_items(tick: Tick, active_map: ActiveMap, limit: int) -> list[MapItem]:
+    """Return the next items of a map that have no task yet, as far as they are in one chunk."""
     row = active_map.row
-    if row.created >= row.size:
-        return False
-    if not active_map.items_offset <= row.created < active_map.items_offset + len(active_map.items):
-        ref = row.ref if source_map is None else TaskRef(row.run, source_map)
-        # The database may still hold the previous list.
-        is_new = any((chunk.run, chunk.n) == ref for chunk in tick.changes.maps.new_items)
-        if is_new or (chunk := tick.tx.maps.get_item_chunk(ref, row.created)) is None:
-            tick.maps.postponed.add(row.ref)
-            return False
-        active_map.items_offset, active_map.items = chunk.first, parse_item_chunk(chunk.items)
-    return row.created < active_map.items_offset + len(active_map.items)
+    if row.created < row.size and not 0 <= row.created - active_map.items_offset < len(active_map.items):
+        active_map.items_offset, active_map.items = tick.maps.get_item_chunk(row.ref, row.created)
+    start = row.created - active_map.items_offset
+    return active_map.items[start : start + limit]
 
 
-def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: Json) -> None:
+def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: MapItem) -> None:
     """Create the task for a map's next item, and make it ready, skip it, or fail it on a template error."""
-    map_task, unresolved_spec, index = template.task, template.unresolved_spec, active_map.row.created
+    unresolved_spec, named = template.unresolved_spec, item.variables
     fields = unresolved_spec["for_each"]
-    named = bind_item(fields, item)
-    row = _build_item_row(active_map, template, f"{map_task.name}[{index}]")
+    if "links" in fields or item.files:
+        _start_linked_item(tick, active_map, template, item, ())
+        return
+    row = _build_item_row(active_map, template, item)
     active_map.row.created += 1
     tick.tasks.insert(row)
     try:
-        context = build_context(unresolved_spec, template.upstream_results)
-        key = get_item_key(
-            fields, index, item, context, tick.cost.new_evaluation_budget(), is_natural=active_map.row.has_natural_keys
-        )
-        row.name = f"{map_task.name}[{key}]"
         if not evaluate_when(
             unresolved_spec, template.upstream_results, named, eval_budget=tick.cost.new_evaluation_budget()
         ):
@@ -613,18 +583,17 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
         tick.transition(
             task, TaskTransition.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}"
         )
-    elif (followed := _find_failed_followed_map(tick, row.run, template)) is not None:
+    elif (followed := _find_failed_linked_map(tick, row.run, template)) is not None:
         tick.transition(task, TaskTransition.UNDEFER, cause=None)
         _fail_upstream(tick, task, followed)
     else:
         succeed_task(tick, task, TaskTransition.RESOLVE, cause=None)
 
 
-def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate) -> TaskRow | None:
-    """Return a map that this map follows item by item and that has failed, or None if there is none."""
-    for link, _ in _list_followed_rows(tick, run, template.unresolved_spec["for_each"]):
-        ref = TaskRef(run, link["of"])
-        followed = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
+def _find_failed_linked_map(tick: Tick, run: RunId, template: MapItemTemplate) -> TaskRow | None:
+    """Return a map to which this map is linked and that has failed, or None if there is none."""
+    refs = [TaskRef(run, link.n) for link in list_links(template.unresolved_spec["for_each"]) if link.is_map]
+    for followed in tick.tasks.load(refs).values():
         if followed.state in FINAL_TASK_STATES and evaluate_edge(ON_EACH, followed.state) is DependencyVerdict.BROKEN:
             return followed
     return None

@@ -29,7 +29,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_EACH, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
 from warrener.workflows.planning.generated_tasks import find_generators
-from warrener.workflows.planning.map_items import list_followed_maps
+from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
@@ -42,7 +42,6 @@ from warrener_services.scheduler.lifecycle.maps import (
     close_map,
     counts_as_failed,
     get_cached_map_row,
-    get_map_row,
     reopen_item,
     reopen_map,
 )
@@ -225,7 +224,7 @@ def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> N
             raise InvalidStateError(
                 f"{row.name} runs only on demand; rerun {map_task.name} or a task that reads its files"
             )
-        stored_map = get_map_row(tick, map_task.ref)
+        stored_map = tick.maps.get_row(map_task.ref)
         if stored_map is None or row.n < stored_map.first:
             raise InvalidStateError(
                 f"{row.name} is no longer an item of {map_task.name}; rerun {map_task.name} instead"
@@ -627,16 +626,10 @@ def _iter_item_specs(
     tick: Tick, map_task: TaskRow, unresolved_spec: Mapping[str, Any], items: list[TaskRow]
 ) -> Iterator[tuple[TaskRow, dict[str, Json]]]:
     """Yield each item that is in the map's current list, with a new unresolved spec."""
-    fields, stored_map = unresolved_spec["for_each"], get_map_row(tick, map_task.ref)
-    chunk_start, values = 0, list[Json]()
+    stored_map = tick.maps.get_row(map_task.ref)
+    chunk_start, values = 0, list[MapItem]()
     for row in sorted(items, key=attrgetter("n")):
         if stored_map is None or row.n < stored_map.first:
-            continue
-        if "of" in fields:  # The item's templates were never rendered, so its spec still holds the item's value.
-            item_spec = json.loads(row.spec)
-            names = {link["task"] for link in list_followed_maps(fields)}
-            numbers = {name: n for name, n in item_spec["task_numbers"].items() if name in names}
-            yield row, build_item_spec(unresolved_spec, item_spec["item"][fields["as"]], upstream_items=numbers)
             continue
         index = row.n - stored_map.first
         if index >= chunk_start + len(values):

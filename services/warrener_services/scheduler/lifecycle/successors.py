@@ -49,12 +49,12 @@ from warrener_services.scheduler.lifecycle.file_requests import (
 )
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
+from warrener_services.scheduler.lifecycle.linked_items import gather_inputs
 from warrener_services.scheduler.lifecycle.linked_runs import check_earlier_result, inherit_awaited_values
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
     close_map,
     discard_items,
-    get_map_row,
     open_map,
     record_item_end,
 )
@@ -144,7 +144,7 @@ def _is_known_to_run(tick: Tick, row: TaskRow) -> bool:
         try:
             spec = parse_unresolved_spec(row)
             results = tick.get_upstream_results(row.run, spec)
-            return evaluate_when(spec, results, eval_budget=tick.cost.new_evaluation_budget())
+            return "gather" in spec or evaluate_when(spec, results, eval_budget=tick.cost.new_evaluation_budget())
         except TaskFailedError:
             return False
 
@@ -285,7 +285,7 @@ def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None
 
 def has_map_items(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task is a map with an item list, which other maps can follow."""
-    return get_map_row(tick, row.ref) is not None
+    return tick.maps.get_row(row.ref) is not None
 
 
 def get_chosen_case(need: TaskRow) -> str | None:
@@ -380,6 +380,8 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     """
     inherit_awaited_values(tick, row)
     unresolved_spec = parse_unresolved_spec(row)
+    if "gather" in unresolved_spec and not gather_inputs(tick, row, unresolved_spec):
+        return False
     data = unresolved_spec.get("data", ())
     # The cache lookup, which comes next, renders the spec and reports its errors.
     is_rendered_later = "cache" in data and not row.policy.has_start_gate
@@ -400,10 +402,9 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         if has_waited or (check_delay_and_approval(tick, row) and check_upstream_files(tick, row)):
             _start_workerless_task(tick, row, unresolved_spec, results)
         return False
-    if unresolved_spec.get("attempt") and TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec:
-        return True  # The spec is built when it is dispatched, and has no template whose errors could be found now.
-    if is_rendered_later:
-        return True
+    has_no_templates = TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec
+    if is_rendered_later or (unresolved_spec.get("attempt") and has_no_templates):
+        return True  # The spec is built later, and rendering it now would find no further errors.
     spec = serialize_spec(
         row,
         resolve_spec(

@@ -12,12 +12,14 @@ from collections.abc import Iterator, Sequence
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_kinds import DELETE_SUFFIX, RECREATE_SUFFIX
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import FILES_FIELD, parse_task_files
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.helper_tasks import add_file_helper, can_add_helpers, is_helper, load_tasks
-from warrener_services.scheduler.lifecycle.maps import get_map_row
+from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
+from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.state.runs import TemporaryFileGraph
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -86,7 +88,7 @@ class _RunFiles:
         """Return the name of a row's task in the definition, and its index if it is an item or the helper of one."""
         if is_helper(row) and (producer := self.get(row.parent)) is not None:
             row = producer
-        items = None if row.parent is None else get_map_row(self._tick, TaskRef(row.run, row.parent))
+        items = None if row.parent is None else self._tick.maps.get_row(TaskRef(row.run, row.parent))
         return row.name.partition("[")[0], None if items is None else row.n - items.first
 
     def _list_rows(self, name: str, index: int | None) -> list[TaskRow]:
@@ -95,7 +97,7 @@ class _RunFiles:
             return []
         if not task.for_each:
             return [task]
-        if (items := get_map_row(self._tick, task.ref)) is None or task.state is TaskState.WAITING:
+        if (items := self._tick.maps.get_row(task.ref)) is None or task.state is TaskState.WAITING:
             return []
         indexes = range(items.created)
         return self.load([items.first + i for i in (indexes if index is None else [index]) if i in indexes])
@@ -103,19 +105,41 @@ class _RunFiles:
     def iter_candidates(self, finished: TaskRow) -> Iterator[TaskRow]:
         """Yield the producers whose files may no longer be needed because a task has finished.
 
-        An item releases only the items that it follows. Everything else is examined when its map has finished.
+        An item releases only the items that it needs. Everything else is examined when its map has finished.
         """
         name, index = self._locate(finished)
         is_removed = name not in self._graph.writers and name not in self._graph.readers
-        pending, seen = [*self._graph.readers] if is_removed and index is None else [name], set[str]()
+        pending = [(one, index) for one in (self._graph.readers if is_removed and index is None else [name])]
+        seen: set[tuple[str, int | None]] = set()
         while pending:
-            if (name := pending.pop()) in seen or name in self._swept:
+            name, index = step = pending.pop()
+            if step in seen or name in self._swept:
                 continue
-            (self._swept if index is None else seen).add(name)
+            seen.add(step)
+            self._swept.update([name] if index is None else ())
             if name in self._graph.readers:
                 yield from filter(_is_producer, self._list_rows(name, index))
-            writers = self._graph.writers.get(name, {})
-            pending += (writer for writer, is_same_item in writers.items() if is_same_item or index is None)
+            for writer, is_by_item in self._graph.writers.get(name, {}).items():
+                if index is None:
+                    pending.append((writer, None))
+                elif is_by_item:
+                    pending += ((writer, needed) for needed in self._list_needed(name, index, writer))
+
+    def _list_needed(self, reader: str, index: int, writer: str) -> Sequence[int]:
+        """Return the indexes of the items of one map that an item of another one needs."""
+        n, upstream = self._graph.numbers.get(reader, -1), self._graph.numbers.get(writer)
+        links = get_dependency_graph(self._tick, self.run.id).links.get(n, ())
+        needs = zip(links, get_item_needs(self._tick, self.run.id, n, index), strict=False)
+        return next((indexes for of, indexes in needs if of == upstream), ())
+
+    def _list_readers(self, reader: TaskRow, items: MapTaskRow, writer: str, index: int) -> Sequence[int]:
+        """Return the indexes of the items of a map that need an item of another one."""
+        if (key := (items.first, writer)) not in self._graph.item_readers:
+            found = self._graph.item_readers[key] = {}
+            for own in range(items.size):
+                for needed in self._list_needed(reader.name, own, writer):
+                    found.setdefault(needed, []).append(own)
+        return self._graph.item_readers[key].get(index, ())
 
     def has_run(self, row: TaskRow) -> bool:
         """Return whether a finished task, or any of its items, was executed."""
@@ -135,17 +159,20 @@ class _RunFiles:
             return True  # They were created again for a job that only names them, and is not among the readers.
         name, index = self._locate(producer)
         readers = self._graph.readers.get(name, {})
-        return any(self._may_run(reader, index if is_same_item else None) for reader, is_same_item in readers.items())
+        return any(self._may_run(reader, name, index if is_by_item else None) for reader, is_by_item in readers.items())
 
-    def _may_run(self, name: str, index: int | None) -> bool:
-        """Return whether a task, or one of its items, has yet to succeed or is being recreated."""
+    def _may_run(self, name: str, writer: str, index: int | None) -> bool:
+        """Return whether a task, or a reader of an item of `writer` in it, may still run or be recreated."""
         task = self.get(self._graph.numbers.get(name))
         if task is None or task.state is TaskState.SKIPPED:
             return task is None
         if index is not None and task.for_each:
             # A map that waits for something else may still have the items of its earlier list.
-            rows = [] if task.wait_type is not None else self._list_rows(name, index)
-            return not rows or any(map(self._may_row_run, rows))
+            items = self._tick.maps.get_row(task.ref)
+            if items is None or task.wait_type is not None or task.state is TaskState.WAITING:
+                return task.state is not TaskState.SUCCEEDED
+            readers = (self._list_rows(name, n) for n in reversed(self._list_readers(task, items, writer, index)))
+            return any(not rows or self._may_row_run(rows[0]) for rows in readers)
         if task.n not in self._is_read:
             rows = self._list_rows(name, None) if task.state is TaskState.SUCCEEDED else [task]
             self._is_read[task.n] = any(map(self._may_row_run, rows))
@@ -171,12 +198,12 @@ def _load_graph(tick: Tick, run: RunRow) -> TemporaryFileGraph:
     writers = {task.name: task.temporary_needs for task in plan.tasks if task.temporary_needs}
     readers: dict[str, dict[str, bool]] = {task.name: {} for task in plan.tasks if task.policy.has_temporary_outputs}
     for reader, needs in writers.items():
-        for writer, is_same_item in needs.items():
-            readers[writer][reader] = is_same_item
+        for writer, is_by_item in needs.items():
+            readers[writer][reader] = is_by_item
     names = writers.keys() | readers.keys()
     numbers = tick.tx.tasks.get_numbers_by_name(run.id, names)
     numbers |= {row.name: row.n for row in tick.tasks.list_changed_in_run(run.id) if row.name in names}
-    graph = TemporaryFileGraph((run.digest, run.params), writers, readers, numbers)
+    graph = TemporaryFileGraph((run.digest, run.params), writers, readers, numbers, {})
     if len(numbers) == len(names):
         known[run.id] = graph
     return graph

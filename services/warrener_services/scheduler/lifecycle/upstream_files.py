@@ -1,13 +1,14 @@
 """Lists the manifests of a task's upstream tasks, from which its worker selects the inputs.
 
 The scheduler never reads a manifest. It sends their digests as *layers*, in an order in which the tasks could have run.
-An item of a map that follows other maps gets only the matching item of those. If there would be too many layers, a
+An item of a linked map gets only the items that it needs, directly or not. If there would be too many layers, a
 helper task first merges them into one manifest, a page at a time. That of a large map is shared by all its readers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from functools import partial
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
@@ -20,6 +21,7 @@ from warrener.messages.files import MAX_LAYERS, UNKNOWN_MANIFEST, Layer, parse_t
 from warrener.scheduling.wait_state import MergedManifest
 from warrener.workflows.layers import DependencyGraph
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task
+from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
 from warrener_services.scheduler.tick.tick import Tick
 
 MAX_UNMERGED_ITEMS = 32
@@ -39,7 +41,7 @@ class PendingMerge(NamedTuple):
 
 
 class _Ancestors(NamedTuple):
-    """The layers of a top-level task. A `MapTaskRow` stands for the layer of the matching item of that map."""
+    """The layers of a top-level task. A `MapTaskRow` stands for the needed items of that map."""
 
     layers: list[Layer | tuple[MapTaskRow, bool]]
     merges: list[PendingMerge]
@@ -61,19 +63,22 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
     if not tick.runs.read_many({row.run})[row.run].has_files:
         return [], []
     if task.parent is None:
-        ancestors, index = _list_ancestors(tick, task.ref), -1
+        ancestors, needed = _list_ancestors(tick, task.ref), {}
     else:
         if (parent := TaskRef(row.run, task.parent)) not in tick.tasks.ancestors:
             tick.tasks.ancestors[parent] = _list_ancestors(tick, parent)
-        ancestors, items = tick.tasks.ancestors[parent], _load_maps(tick, row.run, [task.parent]).get(task.parent)
+        ancestors, items = tick.tasks.ancestors[parent], tick.maps.get_row(parent)
         index = -1 if items is None else task.n - items.first
-    followed = [found for found in ancestors.layers if not isinstance(found, Layer) and 0 <= index < found[0].created]
-    manifests = _load_manifests(tick, row.run, [items.first + index for items, _ in followed], _READ_AHEAD)
-    layers = [
-        found if isinstance(found, Layer) else Layer(n, manifests[n], found[1])
-        for found in ancestors.layers
-        if isinstance(found, Layer) or (found in followed and (n := found[0].first + index) in manifests)
-    ]
+        graph = get_dependency_graph(tick, row.run)
+        needed = graph.list_upstream_items(task.parent, index, partial(get_item_needs, tick, row.run))
+    layers: list[Layer] = []
+    for found in ancestors.layers:
+        if isinstance(found, Layer):
+            layers.append(found)
+            continue
+        numbers = [found[0].first + n for n in needed.get(found[0].n, ()) if n < found[0].created]
+        manifests = _load_manifests(tick, row.run, numbers, _READ_AHEAD // max(1, len(numbers)))
+        layers += (Layer(n, manifests[n], found[1]) for n in numbers if n in manifests)
     merges = ancestors.merges
     if len(layers) > _PAGE_SIZE:
         merged = row.wait_state.merged_inputs or MergedManifest()

@@ -249,7 +249,7 @@ def _list_callers(tick: Tick, run: RunId) -> list[Json]:
 
 
 def _get_item_value(tick: Tick, row: TaskRow) -> Json:
-    """Return the value of a map item or the iteration of a `repeat` task, or None for any other task.
+    """Return the variables of a map item or the iteration of a `repeat` task, or None for any other task.
 
     An item's position cannot identify it, because the next run may have a different list.
     """
@@ -257,7 +257,7 @@ def _get_item_value(tick: Tick, row: TaskRow) -> Json:
     if "repeat" in unresolved_spec:
         return unresolved_spec["item"]["iteration"]
     if "item" in unresolved_spec:
-        return next(iter(unresolved_spec["item"].values()))
+        return unresolved_spec["item"]
     if row.parent is None:
         return None
     ref = TaskRef(row.run, row.parent)
@@ -266,7 +266,7 @@ def _get_item_value(tick: Tick, row: TaskRow) -> Json:
         # The item's list was replaced, so return a unique value that matches no other task.
         return format_task_key(row.ref)
     first, values = tick.maps.get_item_chunk(ref, position)
-    return values[position - first]
+    return values[position - first].variables
 
 
 def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> bool:

@@ -7,12 +7,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.maps import MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.workflows.planning.item_builder import Steps
+from warrener.workflows.planning.map_items import ItemChunk, MapItem
 from warrener.workflows.planning.unresolved_spec import TaskResults
 
 
@@ -40,7 +41,9 @@ class ActiveMap:
     template: MapItemTemplate | None = None
     """Loaded from the database when the next items are started."""
     items_offset: int = 0
-    items: list[Json] = field(default_factory=list)
+    items: list[MapItem] = field(default_factory=list)
+    builder: Steps[tuple[int, list[ItemChunk]]] | None = None
+    """Builds its list, and returns the number of items and their chunks. Another scheduler would start over."""
     last_item: TaskRow | None = None
     """The most recently created item."""
     is_cancelling: bool = False

@@ -98,12 +98,14 @@ class TemporaryFileGraph:
         writers: The `TaskPlan.temporary_needs` of each task that has any.
         readers: The same edges from the other side, for each task with temporary outputs.
         numbers: The numbers of these tasks.
+        item_readers: For the first item of a map and one of its writers, the items that need each item of that writer.
     """
 
     source: tuple[str, str]
     writers: Mapping[str, Mapping[str, bool]]
     readers: Mapping[str, Mapping[str, bool]]
     numbers: Mapping[str, int]
+    item_readers: dict[tuple[int, str], dict[int, list[int]]]
 
 
 class LargeRunOperationCursors:
@@ -156,6 +158,8 @@ class UnfinishedRuns:
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
     """The results so far of submissions that span several ticks, keyed by message body."""
+    item_needs: dict[RunId, dict[int, Sequence[Sequence[int]]]] = field(default_factory=dict)
+    """The `MapItem.needs` that have been loaded, by task number. A new list of items gets new numbers."""
     dependency_graphs: dict[RunId, DependencyGraph] = field(default_factory=dict)
     continued_tasks: dict[RunId, tuple[RunId, dict[str, int]]] = field(default_factory=dict)
     """For each linked run, the run that it continues, and the numbers of that run's tasks by name."""
@@ -200,8 +204,10 @@ class UnfinishedRuns:
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)
         self.dependency_graphs.pop(run, None)
+        self.item_needs.pop(run, None)
         if continued := self.continued_tasks.pop(run, None):
             self.dependency_graphs.pop(continued[0], None)
+            self.item_needs.pop(continued[0], None)
         self.overdue_drivers.discard(run)
         self.cursors.clear(run)
 

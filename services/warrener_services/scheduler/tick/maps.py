@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterator
 
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
 from warrener.db.base import Transaction
 from warrener.db.changes import MapTaskChanges
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import EdgeCondition
-from warrener.workflows.planning.map_items import parse_item_chunk
+from warrener.workflows.planning.map_items import MapItem, parse_item_chunk
+from warrener_services.scheduler.state.maps import ActiveMaps
 
 
 class TickMaps:
     """A tick's changes to maps, and the work on their items that the propagate phase still has to do."""
 
-    def __init__(self, tx: Transaction, changes: MapTaskChanges) -> None:
-        self._tx, self._changes = tx, changes
+    def __init__(self, tx: Transaction, changes: MapTaskChanges, active: ActiveMaps) -> None:
+        self._tx, self._changes, self._active = tx, changes, active
+        self._loaded: dict[TaskRef, MapTaskRow | None] = {}
         self.new: dict[TaskRef, MapTaskRow] = {}
         self.changed: dict[TaskRef, MapTaskRow] = {}
         self.opened: list[TaskRow] = []
@@ -44,7 +46,19 @@ class TickMaps:
         """Return a map's row if this tick has created or changed it, otherwise None."""
         return self.new.get(ref) or self.changed.get(ref)
 
-    def get_item_chunk(self, ref: TaskRef, position: int) -> tuple[int, list[Json]]:
+    def get_row(self, ref: TaskRef) -> MapTaskRow | None:
+        """Return the row with a map's item counts, including this tick's changes, or None if the task has no items."""
+        row = active.row if (active := self._active.get(ref)) else self.get_changed(ref)
+        if row is None and ref not in self._loaded:
+            self._loaded[ref] = self._tx.maps.load([ref]).get(ref)
+        return row if (row := row or self._loaded[ref]) is not None and row.size else None
+
+    def iter_items(self, ref: TaskRef) -> Iterator[MapItem]:
+        """Return the items of a map. They are read now and parsed on demand, which may be after this tick."""
+        new = [chunk for chunk in self._changes.new_items if (chunk.run, chunk.n) == ref]
+        return (item for chunk in new or self._tx.maps.list_chunks(ref) for item in parse_item_chunk(chunk.items))
+
+    def get_item_chunk(self, ref: TaskRef, position: int) -> tuple[int, list[MapItem]]:
         """Return the start index and the items of the chunk of a map's list that contains `position`."""
         new = [chunk for chunk in self._changes.new_items if (chunk.run, chunk.n) == ref and chunk.first <= position]
         chunk = new[-1] if new else self._tx.maps.get_item_chunk(ref, position)

@@ -127,7 +127,7 @@ class Tick:
         self.outbox = TickOutbox(config, now, state.fleet.get_heartbeat_seq)
         self.tasks = TickTasks(state, tx)
         self.runs = TickRuns(state, tx, now, self.outbox, self.changes, activity=self.activity)
-        self.maps = TickMaps(tx, self.changes.maps)
+        self.maps = TickMaps(tx, self.changes.maps, state.maps)
         self.attempts = TickAttempts()
         self.throttles = TickThrottles(state, tx, self.runs, self.tasks)
         self.config_files = TickConfigFiles(state, tx)

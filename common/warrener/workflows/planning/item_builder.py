@@ -1,0 +1,673 @@
+"""Builds the items of a task, each with the upstream items that it reads. Schedulers, dry runs and clients share this.
+
+A task runs once for each value of the variables in its outputs, its *keys*, and gathers over the variables that appear
+only in its inputs. Think of each map as a table with a row for each item. An input that has the form of a map's output
+makes that map a *source* of rows. The items of a task are then built in four steps:
+
+1. Start with the rows of the task's own `for_each`, or with those of the map that it follows, or with one empty row.
+2. Join the sources that have the missing keys, and group the rows by the keys. Each group is an item.
+3. An input with a variable that the item lacks becomes a list, with a path for each row that agrees with the item.
+4. The item needs the upstream items whose declared outputs overlap with its inputs.
+
+A *split* is an output with a new wildcard, and gives a row for each file that its task has written. If there is none,
+it gives a *placeholder* row, in which the wildcard is `UNKNOWN`. The items for that row never run. They pass a failure
+on to the gathers, and keep a sample without files in the list.
+
+A large list takes seconds to build, so the work is a generator that a scheduler advances over several ticks.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import reduce
+from itertools import islice
+from typing import Final, NamedTuple, TypeVar
+
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_states import TaskState
+from warrener.core.validation_messages import format_name, suggest_name
+from warrener.files.manifest import is_inner_path, iter_parents
+from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
+from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, OutputIndex
+from warrener.workflows.planning.map_items import (
+    MAX_ITEMS_CHARS,
+    InputFile,
+    ItemLink,
+    MapItem,
+    check_item_count,
+    get_item_fields,
+    iter_items,
+    list_custom_keys,
+    list_links,
+    resolve_values,
+)
+from warrener.workflows.planning.tables import format_values, iter_lines, join_tables, parse_table
+from warrener.workflows.spec.control_flow import RESERVED_NAMES
+from warrener.workflows.spec.globs import bind_wildcards, list_wildcards, to_star_pattern
+from warrener.workflows.templates.compiler import compile_expression, evaluate_condition
+from warrener.workflows.templates.filters import (
+    TemplateCostBudget,
+    TemplateError,
+    TemplateOutputBudget,
+    check_cpu_limit,
+)
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+"""A computation that yields after each small piece of work, and returns its result."""
+MAX_ITEM_EDGES: Final = 2_000_000
+"""The maximum number of joined rows, and of dependencies on upstream items, for all items of one task together."""
+_NAME_PATTERN: Final = re.compile(r"(?:\w|\*)[\w.+@=,:* -]{0,99}(?<! )")
+
+
+class ItemResult(NamedTuple):
+    """How an upstream item has ended. `found` has those of its optional outputs and splits that exist."""
+
+    state: TaskState | None
+    found: Sequence[str] = ()
+
+
+class LinkedItems(NamedTuple):
+    """The items of a linked task, of which a task without `for_each` has one. A split also needs their results."""
+
+    items: Iterable[MapItem] = (MapItem("", {}),)
+    results: Sequence[ItemResult] = ()
+    is_partial: bool = False
+
+
+def finish(steps: Steps[T]) -> T:
+    """Do all steps of a computation, and return its result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+
+
+def build_items(
+    spec: Mapping[str, Json], context: Mapping[str, Json], linked: Sequence[LinkedItems | None], *,
+    listed: Iterable[Json] | None = None, is_partial: bool = False, eval_budget: TemplateCostBudget | None = None,
+) -> Steps[list[MapItem]]:  # fmt: skip
+    """Build the items of a map, or the only item of a task that gathers.
+
+    Args:
+        spec: The task's unresolved spec.
+        context: The values for its templates.
+        linked: For each of its links, the upstream items, or None if that task has no list.
+        listed: The `MapItem`s of the plan if it has them, or else the matches of the glob, or the name and text of
+            each file that the `for_each` names.
+        is_partial: Whether some lists or files are not known yet, as before the run. A variable that would come from
+            those is `UNKNOWN`, so that one item stands for all the real ones.
+        eval_budget: Accumulates the cost of evaluating the list.
+
+    Raises:
+        TemplateError: If the items are invalid. The message starts with the table's line, if there is one.
+    """
+    builder = _ItemBuilder(spec, context, eval_budget or TemplateCostBudget(), is_partial=is_partial)
+    return builder.build(linked, listed)
+
+
+def iter_input_paths(item: MapItem, path: ItemPath) -> Iterator[tuple[str, str]]:
+    """Yield the paths that an entry of `inputs` gives for an item that may run, each with the line that names it."""
+    if not item.is_skipped and path.text in item.files:
+        yield from ((name, origin or item.origin) for name, _, _, origin in item.files[path.text])
+    elif not item.is_skipped:
+        yield from ((name, item.origin) for name in path.render(item.variables))
+
+
+class _Row(NamedTuple):
+    """Values of variables. `writers` has the position of a link and the index of an item for each item behind them."""
+
+    variables: Mapping[str, Json]
+    origin: str = ""
+    is_skipped: bool = False
+    writers: tuple[tuple[int, int], ...] = ()
+
+
+@dataclass(slots=True)
+class _Source:
+    """The rows of the tasks that write one input. `names` has the variables in their outputs."""
+
+    task: str
+    names: set[str] = field(default_factory=set)
+    columns: set[str] = field(default_factory=set)
+    rows: list[_Row] = field(default_factory=list)
+    is_joined: bool = False
+    _indexes: dict[Hashable, dict[tuple[str, ...], dict[Hashable, list[int]]]] = field(default_factory=dict)
+
+    def find(self, rows: Sequence[_Row], on: Collection[str]) -> list[_Row]:
+        """Return the own rows that agree with one of some rows on these variables. `UNKNOWN` agrees with anything."""
+        found: set[int] = set()
+        for row in {_get_key(row.variables, on): row for row in rows}.values():
+            index = self._get_index(_list_known(row, sorted(on)))
+            found.update(n for names, by_key in index.items() for n in by_key.get(_get_key(row.variables, names), ()))
+        return [self.rows[n] for n in sorted(found)]
+
+    def _get_index(self, on: tuple[str, ...]) -> dict[tuple[str, ...], dict[Hashable, list[int]]]:
+        if on not in self._indexes:
+            index = self._indexes[on] = {}
+            for n, row in enumerate(self.rows):
+                names = _list_known(row, on)
+                index.setdefault(names, {}).setdefault(_get_key(row.variables, names), []).append(n)
+        return self._indexes[on]
+
+
+def _list_known(row: _Row, names: Iterable[str]) -> tuple[str, ...]:
+    return tuple(name for name in names if row.variables.get(name, UNKNOWN) != UNKNOWN)
+
+
+def _get_key(variables: Mapping[str, Json], names: Iterable[str]) -> tuple[str, ...]:
+    return tuple(value if isinstance(value, str) else dump_json(value) for value in map(variables.get, names))
+
+
+def _build_error(row: _Row | MapItem, message: str) -> TemplateError:
+    return TemplateError(f"{row.origin}: {message}" if row.origin else message)
+
+
+class _Group(NamedTuple):
+    """An item that is being built, and the rows that it stands for."""
+
+    item: MapItem
+    rows: list[_Row]
+
+
+class _ItemBuilder:
+    def __init__(
+        self, spec: Mapping[str, Json], context: Mapping[str, Json], eval_budget: TemplateCostBudget, *,
+        is_partial: bool,
+    ) -> None:  # fmt: skip
+        self._fields, self._task = get_item_fields(spec), spec["task"]
+        self._context, self._eval_budget, self._is_partial = {**spec["known"], **context}, eval_budget, is_partial
+        self._links = list_links(self._fields)
+        self._keys: list[str] = [*dict.fromkeys((*self._fields.get("group_by", ()), *self._fields.get("keys", ())))]
+        self._inputs = [ItemPath(text, spec["known"]) for text in self._fields.get("inputs", ())]
+        self._outputs = [ItemPath(text, spec["known"]) for text in self._fields.get("outputs", ())]
+        self._upstream: dict[int, list[MapItem]] = {}
+        self._indexes: dict[int, OutputIndex] = {}
+        self._sources: dict[str, _Source] = {}
+        self._own_columns: set[str] = set()
+        self._edges, self._has_unknown_items = 0, False
+
+    def build(self, linked: Sequence[LinkedItems | None], listed: Iterable[Json] | None) -> Steps[list[MapItem]]:
+        for position, upstream in enumerate(linked):
+            if upstream is not None:
+                yield from self._load_link(position, upstream)
+        groups: list[_Group] = []
+        for item, writers in self._iter_first_items(listed):
+            groups.append(_Group(item, [_Row(item.variables, item.origin, item.is_skipped, writers)]))
+            yield
+        if not groups:
+            return []
+        self._own_columns = {*groups[0].item.variables}
+        self._check_columns(groups[0].item)
+        if "group_by" in self._fields or not self._own_columns.issuperset(self._keys):
+            groups = yield from self._regroup(groups)
+        items = []
+        for group in groups:
+            items.append(self._complete(group))
+            yield
+        yield from self._check_outputs(items)
+        return (yield from self._name_items(items)) if items and not items[0].key else items
+
+    # ── The rows ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _load_link(self, position: int, upstream: LinkedItems) -> Steps[None]:
+        link, items, index = self._links[position], list[MapItem](), OutputIndex()
+        self._upstream[position], self._indexes[position] = items, index
+        splits = {text: ItemPath(to_star_pattern(output), self._context) for text, output in link.splits.items()}
+        self._has_unknown_items |= upstream.is_partial
+        owners: dict[str, MapItem] = {}
+        for text, names in link.sources.items():
+            self._sources.setdefault(text, _Source(link.task)).names.update(names)
+        for n, item in enumerate(upstream.items):
+            items.append(item)
+            result = upstream.results[n] if n < len(upstream.results) else ItemResult(None)
+            index.add(n, item.outputs if link.inputs else ())
+            is_skipped = item.is_skipped or result.state is TaskState.SKIPPED
+            row = _Row(item.variables, item.origin, is_skipped, ((position, n),))
+            for path in result.found:
+                if (other := owners.setdefault(path, item)) is not item:
+                    message = f"{link.task}[{other.key}] and {link.task}[{item.key}] have both written {path}"
+                    raise _build_error(item, f"{message}; give each item its own directory")
+            for text in link.sources:
+                rows = _split_row(row, splits[text], link.splits[text], result.found) if text in splits else [row]
+                self._sources[text].rows += rows
+            yield
+        for source in map(self._sources.__getitem__, link.sources):
+            # Several tasks can write one input. Without any row, it is not known which variables there would be.
+            ends = [{*row.variables} for row in (*source.rows[:1], *source.rows[-1:])]
+            source.columns = ends[0] & ends[1] if ends else {*self._fields.get("uses", ())}
+
+    def _iter_first_items(self, listed: Iterable[Json] | None) -> Iterator[tuple[MapItem, tuple[tuple[int, int], ...]]]:
+        """Yield the items of step 1, each with the items that it follows."""
+        followed = [n for n in self._upstream if self._links[n].is_followed]
+        if not any(link.is_followed for link in self._links):
+            yield from ((item, ()) for item in self._iter_own_items(listed))
+            return
+        indexes = {n: {item.key: index for index, item in enumerate(self._upstream[n])} for n in followed}
+        lists = [self._upstream[n] for n in followed]
+        for item in max(lists, key=len, default=()):
+            writers = tuple((n, indexes[n][item.key]) for n in followed if item.key in indexes[n])
+            same = [self._upstream[n][index] for n, index in writers]
+            if len(same) < len(followed) or any(
+                one.variables.get(name, value) != value for one in same[1:] for name, value in item.variables.items()
+            ):
+                names = " and ".join(self._links[n].task for n in followed)
+                raise TemplateError(
+                    f"it follows {names} item by item, but they have different items; rerun them with --fresh-items"
+                )
+            is_skipped = all(one.is_skipped for one in same)
+            yield MapItem(item.key, item.variables, origin=item.origin, is_skipped=is_skipped), writers
+
+    def _iter_own_items(self, listed: Iterable[Json] | None) -> Iterator[MapItem]:
+        fields = self._fields
+        if "size" in fields:
+            yield from (MapItem(item.key, item.variables) for item in listed or ())
+        elif "table" in fields:
+            yield from self._iter_table_items([*(listed or ())])
+        elif "source" in fields and listed is None:
+            yield MapItem("", {})
+        elif fields.keys() & {"source", "over", "matrix"}:
+            if fields.keys() & {"lines", "json_lines"}:
+                [(name, text)] = listed or ()
+                most = fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1)
+                listed = [*islice(iter_lines(name, text, is_json="json_lines" in fields), most + 1)]
+                if len(listed) > most:
+                    raise TemplateError(f"{name} has more than {most:,} lines; raise max_items if this is intended")
+            given = fields if listed is None else {**fields, "over": listed}
+            try:
+                values = resolve_values(given, self._context, TemplateOutputBudget(self._eval_budget, MAX_ITEMS_CHARS))
+            except TemplateError:
+                if not self._is_partial:
+                    raise
+                yield MapItem("", {})
+                return
+            yield from iter_items(fields, values, self._context, self._eval_budget)
+        else:
+            yield MapItem("", {})
+
+    def _iter_table_items(self, files: Sequence[tuple[str, str]]) -> Iterator[MapItem]:
+        if not files:
+            yield MapItem("", {})
+            return
+        table, name = reduce(join_tables, (parse_table(*file) for file in files)), self._fields["as"]
+        # A column such as `run` or `read length` is only available as `item.run` or `item['read length']`.
+        names = [column for column in table.columns if column.isidentifier() and column not in RESERVED_NAMES]
+        headers = ", ".join(f"{file}:1" for file, _ in files)
+        self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=headers))
+        most = MAX_ITEM_EDGES if "group_by" in self._fields else self._fields.get("max_items", DEFAULT_MAX_ITEMS)
+        for count, (cells, origin) in enumerate(table.rows, 1):
+            if count > most:
+                raise TemplateError(f"{origin}: there are more than {most:,} rows; raise max_items if this is intended")
+            yield MapItem("", {name: cells, **{column: cells[column] for column in names}}, origin=origin)
+
+    def _check_columns(self, first: MapItem) -> None:
+        sources = self._sources.values()
+        columns = {*first.variables}.union(*(source.columns for source in sources))
+        origin = first.origin or next((source.rows[0].origin for source in sources if source.rows), "")
+        header = _Row({}, re.sub(r":\d+(?=, |$)", ":1", origin))
+        for name in columns.intersection(self._fields.get("wildcards", ())) & first.variables.keys():
+            raise _build_error(header, f"{name} is a column, so write {{{{ {name} }}}} in outputs, and not {{{name}}}")
+        has_all_sources = all(text in self._sources for link in self._links for text in link.sources)
+        for name in (*self._keys, *self._fields.get("uses", ())) if has_all_sources and not self._is_partial else ():
+            if name not in columns:
+                known = ", ".join(sorted(columns - {"item"})[:30])
+                hint = suggest_name(name, columns) or f"; it can use {known}"
+                raise _build_error(header, f"the task uses {name}, but has no such column{hint}")
+
+    def _regroup(self, own: Sequence[_Group]) -> Steps[list[_Group]]:
+        """Do step 2."""
+        is_grouped, keys, columns = "group_by" in self._fields, {*self._keys}, {*self._own_columns}
+        rows = [(0 if is_grouped else n, group.rows[0]) for n, group in enumerate(own)]
+        gathered: set[str] = set()
+        for path in sorted(self._inputs, key=lambda path: keys.isdisjoint(path.names)):
+            if (source := self._sources.get(path.text)) is not None and source.columns & (keys - columns):
+                rows = yield from self._join(rows, source, source.columns & columns & (keys - {"item"} | {*path.names}))
+                source.is_joined = True
+                columns |= source.columns
+                gathered |= source.names - keys - self._own_columns
+        members: defaultdict[Hashable, list[_Row]] = defaultdict(list)
+        varying: set[str] = set()
+        for n, row in rows:
+            (group := members[n, _get_key(row.variables, self._keys)]).append(row)
+            varying.update(name for name, value in group[0].variables.items() if row.variables.get(name) != value)
+            yield
+        check_item_count(self._fields, len(members))
+        if gathered or is_grouped:  # Such a variable is a list even if each item happens to have only one value.
+            gathered.update(name for path in self._inputs for name in path.names)
+        kept = columns - varying - gathered | keys | (set() if is_grouped else self._own_columns)
+        groups = []
+        for group in members.values():
+            values = dict.fromkeys(self._keys, UNKNOWN) | {k: v for k, v in group[0].variables.items() if k in kept}
+            is_skipped = all(row.is_skipped for row in group)
+            groups.append(_Group(MapItem("", values, origin=group[0].origin, is_skipped=is_skipped), group))
+            yield
+        return groups
+
+    def _join(self, rows: Sequence[tuple[int, _Row]], source: _Source, on: set[str]) -> Steps[list[tuple[int, _Row]]]:
+        joined = []
+        for n, row in rows:
+            for other in self._find_rows(source, [row], on, is_required=not self._is_skipped(row)):
+                origin = ", ".join(filter(None, (row.origin, other.origin)))
+                variables, is_skipped = {**other.variables, **row.variables}, row.is_skipped or other.is_skipped
+                joined.append((n, _Row(variables, origin, is_skipped, row.writers + other.writers)))
+                yield
+        return joined
+
+    def _find_rows(self, source: _Source, rows: Sequence[_Row], on: set[str], *, is_required: bool) -> list[_Row]:
+        for row in rows if on and is_required and not (source.is_joined or self._has_unknown_items) else ():
+            if not row.is_skipped and not source.find([row], on):
+                values = format_values((name, row.variables[name]) for name in sorted(on))
+                raise _build_error(row, f"no item of {source.task} has {values}; check the spelling in both places")
+        found = source.find(rows, on)
+        self._count_edges(len(found))
+        return found
+
+    def _count_edges(self, count: int) -> None:
+        self._edges += count
+        if self._edges > MAX_ITEM_EDGES:
+            raise TemplateError("the items read too many files of other items in total; gather them in several steps")
+
+    def _is_skipped(self, row: _Row | MapItem) -> bool:
+        """Return whether an item is known not to run, so that its files need not be valid."""
+        when = self._fields.get("when")
+        if row.is_skipped or when is None:
+            return row.is_skipped
+        if any(row.variables.get(name) == UNKNOWN for name in compile_expression(when).references.names):
+            return False
+        try:
+            budget = TemplateOutputBudget(TemplateCostBudget())
+            return not evaluate_condition(when, {**self._context, "tasks": {}, **row.variables}, budget)
+        except TemplateError:
+            check_cpu_limit()
+            return False
+
+    # ── The files of one item ───────────────────────────────────────────────────────────────────────────────
+
+    def _complete(self, group: _Group) -> MapItem:
+        """Do steps 3 and 4."""
+        item, writers = group.item, [writer for row in group.rows for writer in row.writers]
+        if self._inputs or self._outputs:
+            item = self._add_source_columns(_Group(item._replace(is_skipped=self._is_skipped(item)), group.rows))
+            if "when" in self._fields and item.variables is not group.item.variables:
+                item = item._replace(is_skipped=self._is_skipped(item))
+        files: dict[str, list[InputFile]] = {}
+        for path in self._inputs:
+            if unbound := [name for name in path.names if name not in item.variables]:
+                files[path.text] = self._gather(_Group(item, group.rows), path, unbound, writers)
+                continue
+            found = [
+                InputFile(name, {}, self._find_writers(item, path, name, group.rows[0].writers))
+                for name in self._render(path, item, item.variables, is_input=True)
+            ]
+            writers += (writer for file in found for writer in file.writers)
+            if found and path.text in self._fields.get("checked", ()):
+                files[path.text] = found
+        needs: list[list[int]] = [[] for _ in self._links]
+        for position, index in dict.fromkeys(writers):
+            needs[position].append(index)
+        outputs = [name for path in self._outputs for name in self._render(path, item, item.variables, is_input=False)]
+        return MapItem(item.key, item.variables, needs, outputs, item.origin, files, item.is_skipped)
+
+    def _add_source_columns(self, group: _Group) -> MapItem:
+        """Return an item with the variables that it lacks and does not gather over. Each must have one value."""
+        item = group.item
+        for name in self._fields.get("uses", ()):
+            if name in item.variables or any(name in path.names for path in self._inputs):
+                continue
+            rows = self._list_rows(group, None, [name])
+            values = {_get_key(row.variables, [name]): row for row in reversed(rows)}
+            if len(values) > 1 and not item.is_skipped:
+                *_, other, first = values.values()
+                raise _build_error(
+                    other,
+                    f"the task uses one {name} for all the rows that it gathers, but finds both "
+                    f"{format_values((name, row.variables.get(name)) for row in (first, other))}; correct the row, or "
+                    f"put {{{{ {name} }}}} into the outputs",
+                )
+            if rows:
+                item = item._replace(variables={**item.variables, name: rows[0].variables.get(name, UNKNOWN)})
+        return item
+
+    def _list_rows(self, group: _Group, path: ItemPath | None, unbound: Sequence[str]) -> list[_Row]:
+        """Return the rows from which an item gets the values of some variables that it lacks."""
+        item, columns = group.item, group.rows[0].variables.keys()
+        is_own = path is not None and path.text in self._sources and not self._own_columns.issuperset(unbound)
+        if not is_own and columns >= {*unbound}:
+            return [row._replace(writers=()) for row in group.rows]
+        for other in [path] if path and is_own else self._inputs:
+            source = self._sources.get(other.text)
+            if source is None or not (is_own or source.columns.issuperset(unbound)):
+                continue
+            keys = {*self._keys} if source.is_joined else {*self._keys} - {"item"}
+            # A source that lacks a key is related to the item through its rows, as a genome is to a sample's lanes.
+            bound = item.variables.keys() if source.is_joined or keys <= source.columns else columns
+            on = source.columns & columns & (keys | (bound & other.names))
+            rows = self._find_rows(source, group.rows, on, is_required=not item.is_skipped)
+            return rows if is_own else [row._replace(writers=()) for row in rows]
+        return [_Row({})] if self._is_partial else []
+
+    def _gather(
+        self, group: _Group, path: ItemPath, unbound: Sequence[str], all_writers: list[tuple[int, int]]
+    ) -> list[InputFile]:
+        """Return the files of a gathered input, and add the items that the gather waits for to `all_writers`."""
+        files: dict[Hashable, InputFile] = {}
+        for row in self._list_rows(group, path, unbound):
+            all_writers += row.writers
+            if UNKNOWN in row.variables.values() and not (row.is_skipped or self._is_partial):
+                continue
+            if not self._is_partial and not row.variables.keys() >= {*unbound}:
+                message = f"{path.text} gathers over {' and '.join(unbound)}, but no single task has all of these"
+                raise _build_error(row, message)
+            values = {name: row.variables.get(name, UNKNOWN) for name in unbound}
+            if row.is_skipped and not row.writers:
+                continue
+            is_skipped = row.is_skipped or group.item.is_skipped
+            one = MapItem("", {**group.item.variables, **values}, origin=row.origin, is_skipped=is_skipped)
+            for name in self._render(path, one, one.variables, is_input=True)[:1]:
+                file = files.setdefault(
+                    _get_key(values, unbound) if "*" in name else name,
+                    InputFile(name, values, [], "" if row.writers else row.origin),
+                )
+                file.writers.extend(row.writers or self._find_writers(one, path, name, ()))
+                if row.writers and len(self._links) > 1:  # Another task may update the file, or write it instead.
+                    file.writers.extend(w for w in self._find_writers(one, path, name, ()) if w[0] != row.writers[0][0])
+        all_writers += (writer for file in files.values() for writer in file.writers)
+        return [*files.values()]
+
+    def _render(self, path: ItemPath, item: MapItem, variables: Mapping[str, Json], *, is_input: bool) -> list[str]:
+        """Return the paths of an entry, and check the cells that are a part of them."""
+        names = path.render(variables)
+        if not item.origin or item.is_skipped:
+            return names
+        for column in path.names:
+            cell = variables.get(column)
+            if isinstance(cell, str) and cell != UNKNOWN and (problem := _check_cell(cell, is_input=is_input)):
+                raise _build_error(item, f"the cell {column}, {cell[:100]!r}, {problem}, and {path.text} uses it")
+        for name in () if is_input else names:
+            if not is_inner_path(name):
+                raise _build_error(item, f"the output {name[:200]} would be outside the run; correct the row")
+        if not names and is_input and not self._has_other_file(path, variables):
+            raise _build_error(item, f"the cell {path.names[-1]} is empty, but the task needs it as an input")
+        return names
+
+    def _has_other_file(self, path: ItemPath, variables: Mapping[str, Json]) -> bool:
+        """Return whether an input is in a list in which another entry gives a file."""
+        texts = {text for group in self._fields.get("lists", ()) if path.text in group for text in group}
+        return bool(
+            texts - {other.text for other in self._inputs if other.text in texts and not other.render(variables)}
+        )
+
+    def _find_writers(
+        self, item: MapItem, path: ItemPath, name: str, own: Sequence[tuple[int, int]]
+    ) -> list[tuple[int, int]]:
+        """Return the upstream items that write an input. `own` has those from which the item has its variables."""
+        found = []
+        for position, index in self._indexes.items():
+            link = self._links[position]
+            known = [n for of, n in own if of == position][:1]
+            if path.text in link.followed_inputs or (path.text in link.splits and len(link.sources) == 1 and known):
+                found += [(position, n) for n in known]
+            elif path.text in link.inputs:
+                indexes = index.find(name) if link.is_map else [0]
+                self._count_edges(len(indexes))
+                if "*" in path.text and not item.is_skipped:
+                    self._check_pattern(item, path, name, position, indexes)
+                found += [(position, n) for n in indexes]
+        if not found and path.text in self._fields.get("checked", ()) and self._indexes and not item.is_skipped:
+            tasks = " or ".join(link.task for link in self._links if path.text in link.inputs)
+            if UNKNOWN not in item.variables.values() and not self._has_unknown_items:
+                raise _build_error(item, f"no item of {tasks} writes {name[:200]}; check the spelling in both places")
+        return found
+
+    def _check_pattern(self, item: MapItem, path: ItemPath, name: str, position: int, indexes: Sequence[int]) -> None:
+        """Reject a pattern such as `wt_*` that takes the files of the sample `wt_heat` together with those of `wt`."""
+        writers = [self._upstream[position][n] for n in indexes]
+        for variable in path.names:
+            own = item.variables.get(variable, UNKNOWN)
+            others = [one for one in writers if one.variables.get(variable, own) not in (own, UNKNOWN)]
+            if own != UNKNOWN and others and any(one.variables.get(variable) == own for one in writers):
+                task = self._links[position].task
+                raise _build_error(
+                    item,
+                    f"{name[:200]} also matches the output of {task}[{others[0].key}], which has another {variable}; "
+                    f"to gather by {variable}, write the input exactly as in the outputs of {task}, without *",
+                )
+
+    # ── All items together ──────────────────────────────────────────────────────────────────────────────────
+
+    def _check_outputs(self, items: Sequence[MapItem]) -> Steps[None]:
+        """Reject two items that write one path. Equal items of a list do the same work, and so do not conflict."""
+        owners: dict[str, MapItem] = {}
+        directories: dict[str, MapItem] = {}
+        shared = {name for path in self._outputs if not path.names for name in path.render({})}
+        for item in items if self._outputs else ():
+            is_checked = not item.is_skipped and UNKNOWN not in item.variables.values()
+            for path in item.outputs if is_checked else ():
+                if path in shared or ("*" in path and not (item.origin and "wildcards" in self._fields)):
+                    continue
+                others = [owners.setdefault(path, item), directories.get(path, item)]
+                for parent in iter_parents(path):
+                    directories.setdefault(parent, item)
+                    others.append(owners.get(parent, item))
+                for other in others:
+                    if other is not item and (item.origin or other.variables != item.variables):
+                        raise self._build_conflict_error(item, other, path)
+            yield
+
+    def _build_conflict_error(self, item: MapItem, other: MapItem, path: str) -> TemplateError:
+        own, first = (format_values((name, one.variables[name]) for name in self._keys) for one in (item, other))
+        if own == first and item.origin:
+            message = f"duplicate key: {other.origin} also has {own}, so both would write {path[:200]}"
+            grouping = f", or gather such rows with group_by: [{', '.join(self._keys)}]" * ("table" in self._fields)
+            return _build_error(item, f"{message}; correct a row, or add a column to the outputs{grouping}")
+        where = f" ({other.origin})" if other.origin else ""
+        message = f"the items with {own} and with {first}{where} would both write {path[:200]}"
+        return _build_error(item, f"{message}; give each item its own outputs")
+
+    def _name_items(self, items: list[MapItem]) -> Steps[list[MapItem]]:
+        """Name items by the values in their outputs, or else by the first columns that tell them apart."""
+        if "key" in self._fields and not self._is_partial:
+            keys = list_custom_keys(self._fields["key"], items, self._context, self._eval_budget)
+            return [item._replace(key=key) for item, key in zip(items, keys, strict=True)]
+        columns = [name for name, value in items[0].variables.items() if isinstance(value, str)]
+        choices = [self._keys, columns[:1], columns[:2], columns[:3]]
+        for paths in (self._outputs, *([ItemPath(f"{{{{ {name} }}}}", {}) for name in names] for names in choices)):
+            named: dict[str, MapItem] = {}
+            for item in items:
+                values = {label: value for path in paths for label, value in path.list_values(item.variables).items()}
+                key = ",".join(map(str, values.values()))
+                other, is_valid = named.get(key), _NAME_PATTERN.fullmatch(key)
+                if paths is self._outputs and values:  # `when` may select one of several rows for each output.
+                    if item.is_skipped and (other or not is_valid):
+                        continue
+                    if other and other.is_skipped:
+                        del named[key]
+                if key in named or not is_valid:
+                    break
+                named[key] = MapItem(key, *item[1:])
+                yield
+            else:
+                return [*named.values()]
+        return [item._replace(key=str(n)) for n, item in enumerate(items)]
+
+
+def _check_cell(cell: str, *, is_input: bool) -> str:
+    if "*" in cell or not cell.isprintable():
+        return "has * or an unprintable character"
+    if cell != cell.strip():
+        return "starts or ends with a space"
+    return "" if is_input or cell not in ("", ".") else "is not a name" if cell else "is empty"
+
+
+def _split_row(row: _Row, output: ItemPath, text: str, found: Sequence[str]) -> list[_Row]:
+    """Return a row for each file of a split, or a placeholder. `text` is the output with its wildcards."""
+    wildcards = list_wildcards(text)
+    matches = (bind_wildcards(pattern, wildcards, path) for pattern in output.render(row.variables) for path in found)
+    values = {tuple(match.values()): match for match in matches if match is not None}
+    # Numbers are compared as such, unless the names have one width, as the hexadecimal ones of `split -x` do.
+    is_padded = len({tuple(map(len, key)) for key in values}) == 1
+    keys = sorted(values, key=lambda key: [one if is_padded else re.sub(r"\d+", _pad_number, one) for one in key])
+    unknown = {wildcard[1:-1]: UNKNOWN for wildcard in wildcards if wildcard != "*"}
+    return [row._replace(variables={**row.variables, **new}) for new in [values[key] for key in keys] or [unknown]]
+
+
+def _pad_number(number: re.Match[str]) -> str:
+    return number[0].zfill(30)
+
+
+class SelectedInputs(NamedTuple):
+    """The result of `select_inputs`.
+
+    Attributes:
+        gathered: For each entry of `inputs` that is gathered or absent, the variables for each of its files.
+        skip_reason: Why the task is skipped, if it is.
+    """
+
+    gathered: dict[str, list[Mapping[str, Json]]]
+    skip_reason: str = ""
+
+
+def select_inputs(
+    fields: Mapping[str, Json], item: MapItem, load_results: Callable[[ItemLink, list[int]], Sequence[ItemResult]]
+) -> SelectedInputs:
+    """Decide which of its `files` an item gets, once the items that it needs have ended.
+
+    A gather leaves out what was not written, and a named list leaves out absent optional outputs. The item is skipped
+    if any other input was not written.
+    """
+    if missing := [name for name, value in item.variables.items() if value == UNKNOWN]:
+        return SelectedInputs({}, f"there is no {missing[0]}, because the split has written no files")
+    links, gathered, absent = list_links(fields), dict[str, list[Mapping[str, Json]]](), dict[str, str]()
+    results: dict[tuple[int, int], tuple[TaskState | None, OutputIndex]] = {}
+    for position, link in enumerate(links):
+        indexes = sorted(
+            {n for files in item.files.values() for _, _, writers, _ in files for of, n in writers if of == position}
+        )
+        for n, (state, found) in zip(indexes, load_results(link, indexes) if indexes else (), strict=True):
+            results[position, n] = state, (index := OutputIndex())
+            index.add(0, found)
+    for text, files in item.files.items():
+        present, skipped = [], 0
+        for path, values, writers, _ in files:
+            ran = [(links[of], *results[of, n]) for of, n in writers if results[of, n][0] is not TaskState.SKIPPED]
+            has_succeeded = all(state is TaskState.SUCCEEDED for _, state, _ in ran)
+            is_written = any(text not in link.optional_inputs or index.find(path) for link, _, index in ran)
+            skipped += bool(writers) and not ran
+            if not writers or (has_succeeded and is_written):
+                present.append(values)
+        is_gathered = not files or bool(files[0][1])
+        if files and skipped == len(files) and ("files" in fields or not is_gathered):
+            return SelectedInputs({}, f"the task that writes {format_name(files[0][0])} was skipped")
+        if is_gathered or not present:
+            gathered[text] = present
+        if not is_gathered and not present:
+            absent[text] = files[0][0]
+    for text, path in absent.items():
+        if not any(text in group and {*group} - absent.keys() for group in fields.get("named_lists", ())):
+            return SelectedInputs({}, f"the optional output {format_name(path)} was not written")
+    return SelectedInputs(gathered)

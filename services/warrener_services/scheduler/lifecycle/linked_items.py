@@ -1,0 +1,78 @@
+"""Loads the upstream items to which a task is linked, and decides which of their files it gets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import RunId, TaskRef
+from warrener.core.json_utils import dump_json
+from warrener.core.task_states import SkipReason, TaskState, TaskTransition
+from warrener.db.rows.tasks import TaskRow
+from warrener.messages.files import parse_task_files
+from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish, select_inputs
+from warrener.workflows.planning.map_items import ItemLink, MapItem, list_links
+from warrener.workflows.templates.filters import TemplateError
+from warrener_services.scheduler.tick.tick import Tick
+
+
+def load_linked_items(tick: Tick, run: RunId, fields: Mapping[str, Any]) -> list[LinkedItems | None]:
+    """Return what `build_items` needs as `linked`. The result stays usable after this tick."""
+    found: list[LinkedItems | None] = []
+    for link in list_links(fields):
+        ref = TaskRef(run, link.n)
+        if not link.is_map:
+            found.append(LinkedItems(results=_load_results(tick, run, link, [0])))
+        elif (items := tick.maps.get_row(ref)) is None:
+            found.append(LinkedItems(()) if link.on is None else None)
+        else:
+            results = _load_results(tick, run, link, range(items.size if link.splits else 0))
+            found.append(LinkedItems(tick.maps.iter_items(ref), results))
+    return found
+
+
+def _load_results(tick: Tick, run: RunId, link: ItemLink, indexes: Iterable[int]) -> Sequence[ItemResult]:
+    items = tick.maps.get_row(TaskRef(run, link.n)) if link.is_map else None
+    refs = [TaskRef(run, link.n if items is None else items.first + index) for index in indexes]
+    states = {ref: state for ref, (state, _) in tick.tx.tasks.get_results(refs).items()}
+    states |= {ref: row.state for ref in refs if (row := tick.tasks.get_changed(ref)) is not None}
+    has_files = link.optional_inputs and TaskState.SUCCEEDED in states.values()
+    files = tick.tasks.get_files(run, [ref.n for ref in refs]) if has_files else {}
+    return [ItemResult(states.get(ref), parse_task_files(files.get(ref.n)).found_paths) for ref in refs]
+
+
+def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> bool:
+    """Add the files that a task gathers to its spec, and return True, or skip it because an input was not written.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if its variables have no values.
+    """
+    fields = unresolved_spec["gather"]
+    if "files" in fields:
+        item = MapItem("", unresolved_spec["item"], files=fields["files"])
+    else:
+        try:
+            [item] = finish(build_items(unresolved_spec, {}, load_linked_items(tick, row.run, fields)))
+        except TemplateError as problem:
+            raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {problem}") from problem
+    selected = select_inputs(fields, item, lambda link, indexes: _load_results(tick, row.run, link, indexes))
+    if selected.skip_reason:
+        tick.transition(row, TaskTransition.SKIP, cause=SkipReason.NEED, message=selected.skip_reason)
+        return False
+    changes = {"gathered": selected.gathered, "item": {**unresolved_spec.get("item", {}), **item.variables}}
+    if any(unresolved_spec.get(name, {}) != value for name, value in changes.items()):
+        unresolved_spec |= changes
+        tick.tasks.replace_spec(row, dump_json(row.parse_spec() | changes), templated=True)
+    return True
+
+
+def get_item_needs(tick: Tick, run: RunId, n: int, index: int) -> Sequence[Sequence[int]]:
+    """Return the `needs` of an item of a map, or nothing if the map's current list has no such item."""
+    if (items := tick.maps.get_row(ref := TaskRef(run, n))) is None or not 0 <= index < items.size:
+        return ()
+    known = tick.state.runs.item_needs.setdefault(ref.run, {})
+    if items.first + index not in known:
+        start, chunk = tick.maps.get_item_chunk(ref, index)
+        known.update((number, item.needs) for number, item in enumerate(chunk, items.first + start))
+    return known[items.first + index]
