@@ -244,7 +244,10 @@ class StageExecutor:
         self, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer, assignment: AssignedAttempt
     ) -> Json:
         assert spec.publish is not None
-        to, publication = spec.publish.to, describe_publication(spec, assignment.dispatch.workflow, assignment.ref.run)
+        to, publication = (
+            spec.publish.destination,
+            describe_publication(spec, assignment.dispatch.workflow, assignment.ref.run),
+        )
         if spec.code is not None and not to.startswith("/") and not is_url(to):
             return await offer_to_client(to, publication, upstream, run)
         if is_url(to):

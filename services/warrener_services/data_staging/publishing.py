@@ -44,7 +44,7 @@ async def publish_to_directory(
 ) -> PublishResult:
     """Publish to a directory on this host. Raises `TaskFailedError`."""
     assert spec.publish is not None
-    to = spec.publish.to
+    to = spec.publish.destination
 
     def locate() -> tuple[Path, Path | None, list[Entry]]:
         base = Path("/") if to[0] == "/" else access.resolve_workflow_directory(spec.directory, spec.directory_inode)

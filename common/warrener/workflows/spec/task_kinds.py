@@ -486,6 +486,24 @@ class PublishSpec(TaskKindSpec):
     ]
     """The outputs to deliver: files, directories, or patterns with `*`. They keep their relative paths."""
 
+    @property
+    def destination(self) -> str:
+        """The directory to which the paths of the results are relative. It is `.` if they already begin with `to`."""
+        return "." if all(map(self._is_inside, self.files)) else self.to
+
+    def _is_inside(self, path: str) -> bool:
+        return f"{normalize_path(path)}/".startswith(f"{normalize_path(self.to)}/")
+
+    @model_validator(mode="after")
+    def _validate_common_prefix(self) -> Self:
+        paths = {self._is_inside(path): path for path in self.files if not path.startswith(TEMPLATE_OPEN)}
+        if len(paths) > 1:
+            raise ValueError(
+                f"{paths[True][:200]} is already inside the destination {self.to[:200]}, but {paths[False][:200]} is "
+                "not; declare all results inside it or none, or write {to: ., files: [...]} to keep their paths"
+            )
+        return self
+
 
 class OutputVariantSpec(TaskKindSpec):
     """A published output whose path differs between runs, such as `daily/{{ params.day }}.csv`."""
