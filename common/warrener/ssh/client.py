@@ -176,11 +176,11 @@ class SshDestination:
         text = f"{self.get('userknownhostsfile')} {self.get('globalknownhostsfile')}".strip()
         return [Path(name).expanduser() for name in re.split(r" (?=[/~])", text)]  # `ssh -G` does not quote spaces.
 
-    def build_argv(self, *options: str) -> list[str]:
-        """Return an `ssh` command line that ends with the host. It has no terminal, and forwards nothing."""
+    def build_argv(self, *options: str, has_tty: bool = False) -> list[str]:
+        """Return an `ssh` command line that ends with the host. It forwards nothing."""
         overrides = [f"-o{name}={value}" for name, value in _OVERRIDES.items() if name in self.options]
         defaults = [f"-o{name}={value}" for name, value in _DEFAULTS.items() if self.get(name) in ("", "0")]
-        return ["ssh", *options, "-a", "-x", "-T", *overrides, *defaults, *self.arguments]
+        return ["ssh", *options, "-a", "-x", "-t" if has_tty else "-T", *overrides, *defaults, *self.arguments]
 
     async def list_host_keys(self) -> list[str]:
         """Return the trusted keys of the host, each as its type and its Base64 text."""

@@ -118,6 +118,14 @@ class SshConnectionPool:
         async with self._locks[host]:
             return await self._start_session(host, command, is_subsystem=False)
 
+    async def run_interactively(self, host: SshHost, command: str) -> int:
+        """Run a command with this process's standard streams on a shared connection, and return its exit status."""
+        async with await self.start_process(host, "true") as trial:
+            options = [*trial.connection_options, "-oLogLevel=QUIET"]
+        await asyncio.sleep(_SESSION_RELEASE_S)
+        argv = (await self.resolve(host)).build_argv(*options, has_tty=os.isatty(0))
+        return await (await asyncio.create_subprocess_exec(*argv, command)).wait()
+
     async def get_sftp(self, host: SshHost) -> asyncssh.SFTPClient:
         """Return the shared SFTP session for a host, opening it first if necessary."""
         from warrener.ssh.sftp import SftpSession

@@ -29,6 +29,7 @@ class SshSession:
         stdout: The output of the process, after that of the account's shell startup files.
         on_error_line: Called with each line of its error output.
         was_opened: Whether the host accepted the session.
+        connection_options: The options with which `ssh` uses the same connection.
     """
 
     def __init__(self, process: asyncio.subprocess.Process, streams: Sequence[_Stream]) -> None:
@@ -36,6 +37,7 @@ class SshSession:
         (_, self._stdin), (self.stdout, _), (self._stderr, _) = streams
         self.on_error_line: Callable[[str], None] = lambda _: None
         self.was_opened = False
+        self.connection_options: Sequence[str] = ()
         self._is_decided = asyncio.Event()
         self._error_lines = deque[str](maxlen=20)
         self._monitor = asyncio.create_task(self._read_errors())
@@ -48,8 +50,8 @@ class SshSession:
             OSError: If `ssh` cannot be started, or the host does not answer in time.
         """
         # If the shared connection fails, `ssh` would log in by itself. The proxy command prevents that.
-        options = ["-S", control_path, "-oControlMaster=no", "-oProxyCommand=false", "-oLogLevel=DEBUG1"]
-        argv = [*destination.build_argv(*(["-s"] if is_subsystem else []), *options), command]
+        options = ["-S", control_path, "-oControlMaster=no", "-oProxyCommand=false"]
+        argv = [*destination.build_argv(*(["-s"] if is_subsystem else []), *options, "-oLogLevel=DEBUG1"), command]
         # `ssh` hands its streams to the connection's process. With asyncio's own pipes, `wait` would depend on that.
         with ExitStack() as child_ends, ExitStack() as undo:
             streams, ends = [], []
@@ -63,6 +65,7 @@ class SshSession:
             )
             undo.pop_all()
         session = cls(process, streams)
+        session.connection_options = options
         try:
             async with asyncio.timeout(LOGIN_TIMEOUT_S):
                 await session._is_decided.wait()

@@ -152,8 +152,34 @@ class Engine:
         if re.search(r"controller .cpu. is not available|cpu\.max", error):
             self._cpus = None  # Older versions of systemd do not delegate this controller to users.
 
-    def build_run_command(self, name: str, mounts: Sequence[tuple[str, str, bool]], gpus: str) -> list[str]:
-        """Return the command that starts the shell of a container. `gpus` lists the job's devices, if it has any."""
+    def list_mounts(self, directory: bytes, env: dict[bytes, bytes]) -> list[tuple[str, str, bool]]:
+        """Return the mounts for `prepare_mounts`, given the job's directory and its variables on the host."""
+        own = [directory, env[b"WARRENER_OUTPUT"].rpartition(b"/")[0]]
+        mounts = [(path, path, True) for path in map(os.fsdecode, own)] + [(path, "", True) for path in TEMP_DIRS]
+        for path, source, is_writable in self.container["mounts"]:
+            if not source and not is_writable:
+                mounts += [(found, origin, False) for found, origin in expand_input(path).items()]
+            else:
+                mounts.append((path, source, is_writable))
+        return mounts
+
+    def select_env(self, host_env: dict[bytes, bytes]) -> dict[bytes, bytes]:
+        """Return the variables that a container gets besides those of its task."""
+        # Docker and Podman show a container only its own GPUs, with new numbers.
+        prefixes: tuple[bytes, ...] = (b"WARRENER_", b"CUDA_DEVICE_ORDER") if self.is_confined else FORWARDED_PREFIXES
+        prefixes += GPU_VARIABLES if self.is_apptainer else ()
+        temp = TEMP_DIRS[0].encode()
+        env = {b"HOME": temp, b"TMPDIR": temp, b"USER": host_env.get(b"USER", b"user")}
+        return env | {name: value for name, value in host_env.items() if name.startswith(prefixes)}
+
+    def build_run_command(
+        self, name: str, mounts: Sequence[tuple[str, str, bool]], gpus: str, script: str = "", *, has_tty: bool = False
+    ) -> list[str]:
+        """Return the command that starts the shell of a container. `gpus` lists the job's devices, if it has any.
+
+        Without a `script`, the shell reads one from standard input.
+        """
+        arguments = ["-c", script] if script else ["-s", name]
         options = [
             f"--mount=type=bind,{quote_csv(f'source={source}')},{quote_csv(f'destination={path}')}"
             + ("" if is_writable else ",readonly")
@@ -164,9 +190,9 @@ class Engine:
             options += self._iter_confinement_options()
         if self.is_apptainer:
             options += self._iter_apptainer_options()
-            return [self.program, "--quiet", "exec", *options, image, "/bin/sh", "-s", name]
-        options += [f"--name={name}", *self._iter_docker_options(gpus)]
-        return [self.program, "run", *options, "--entrypoint=/bin/sh", "--", image, "-s", name]
+            return [self.program, "--quiet", "exec", *options, image, "/bin/sh", *arguments]
+        options += [f"--name={name}", *self._iter_docker_options(gpus), *["--tty"] * has_tty]
+        return [self.program, "run", *options, "--entrypoint=/bin/sh", "--", image, *arguments]
 
     def build_remove_command(self, name: str) -> list[str]:
         """Return the command that kills and removes a container."""
@@ -375,7 +401,7 @@ class ContainerJobRunner(runner.JobRunner):
             gpus = os.fsdecode(self._env.get(GPU_VARIABLES[0], b""))
             if self._is_batch_job and (allocated := self._env.get(b"SLURM_JOB_GPUS")):  # Options can request them too.
                 self._engine.container["gpus"] = allocated.count(b",") + 1
-            mounts = prepare_mounts(self._list_mounts(), container.temp_dir)
+            mounts = prepare_mounts(self._engine.list_mounts(self._directory, self._env), container.temp_dir)
             container.exit_file = next(EXIT_FILE.replace(path, to) for path, to, _ in mounts if path == TEMP_DIRS[1])
             self._client_argv = self._engine.build_run_command(container.name, mounts, gpus)
         except OSError as error:
@@ -384,16 +410,6 @@ class ContainerJobRunner(runner.JobRunner):
             super()._create_process(out, err)
         finally:
             os.close(container.client_stdin)
-
-    def _list_mounts(self) -> list[tuple[str, str, bool]]:
-        own = [self._directory, self._env[b"WARRENER_OUTPUT"].rpartition(b"/")[0]]
-        mounts = [(path, path, True) for path in map(os.fsdecode, own)] + [(path, "", True) for path in TEMP_DIRS]
-        for path, source, is_writable in self._engine.container["mounts"]:
-            if not source and not is_writable:
-                mounts += [(found, origin, False) for found, origin in expand_input(path).items()]
-            else:
-                mounts.append((path, source, is_writable))
-        return mounts
 
     def _exec_command(self, runner: int, out: int, err: int, error_write_fd: int) -> None:
         assert self._container is not None
@@ -480,14 +496,7 @@ class ContainerJobRunner(runner.JobRunner):
 
     def _build_script(self, container: Container) -> bytes:
         """Return the script that runs the step. It is one compound command, so no part of a truncated script runs."""
-        # Docker and Podman show a container only its own GPUs, with new numbers.
-        prefixes: tuple[bytes, ...] = (
-            (b"WARRENER_", b"CUDA_DEVICE_ORDER") if self._engine.is_confined else FORWARDED_PREFIXES
-        )
-        prefixes += GPU_VARIABLES if self._engine.is_apptainer else ()
-        temp = TEMP_DIRS[0].encode()
-        env = {b"HOME": temp, b"TMPDIR": temp, b"USER": self._env.get(b"USER", b"user")}
-        env |= {name: value for name, value in self._env.items() if name.startswith(prefixes)} | self._job_env
+        env = self._engine.select_env(self._env) | self._job_env
         argv = [*map(os.fsdecode, self._argv)]
         lines = [
             "{ echo 1000 >/proc/self/oom_score_adj; } 2>/dev/null",  # The shell has to survive to report the end.

@@ -162,6 +162,18 @@ class TargetProvider(ABC, AsyncCloseable):
         del argv
         return None
 
+    @property
+    def supports_terminal(self) -> bool:
+        """Whether `run_interactively` works. By default, it does if this host has the jobs' files and software."""
+        return not (self.is_remote or self.default_image)
+
+    async def run_interactively(self, target: Target, job: Job) -> int:
+        """Run a job whose inputs are staged with this process's standard streams, and return its exit code."""
+        from warrener.targets.interactive import run_interactively
+
+        del target
+        return await asyncio.to_thread(run_interactively, job)
+
     def open_environment_agent(self) -> AbstractAsyncContextManager[Callable[..., Awaitable[Any]]]:
         """Open an `EnvironmentAgent` on the host that builds a remote target's environments, and yield its `call`.
 

@@ -39,7 +39,7 @@ from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
 from warrener_plugins.hpc.host_probe import TargetProbe
-from warrener_plugins.hpc.remote import diagnostics, environment_server
+from warrener_plugins.hpc.remote import codec, diagnostics, environment_server
 from warrener_plugins.hpc.remote.environments import RemoteEnvironmentAgents
 from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RemoteHelperRpcChannel
 from warrener_plugins.hpc.remote.ssh import build_url_connector
@@ -135,7 +135,7 @@ class SshTargetProvider(_HpcTargetProvider):
     Everything shares one connection, because hosts ban clients that log in too often.
     """
 
-    is_remote = True
+    is_remote = supports_terminal = True
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         url = settings.target_address
@@ -184,6 +184,14 @@ class SshTargetProvider(_HpcTargetProvider):
     async def close(self) -> None:
         self._close_probe()
         await self._pool.close()
+
+    async def run_interactively(self, target: Target, job: Job) -> int:
+        assert isinstance(target, RemoteTarget)
+        argv, address = (
+            await target.call_for_files("offer_job", job=codec.encode_job(job)),
+            self.settings.target_address,
+        )
+        return await self._pool.run_interactively((address.host, address.port), shlex.join(argv))
 
     def open_environment_agent(self) -> AbstractAsyncContextManager[AgentCall]:
         return self._environment_agents.open()

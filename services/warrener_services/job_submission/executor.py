@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -204,6 +204,17 @@ class JobExecutor:
 
             mounts = await run_in_thread(list_root_mounts, mounts, self._files.access)
         return replace(job, container=job.container._replace(mounts=mounts, is_confined=dispatch.is_confined))
+
+    @contextlib.asynccontextmanager
+    async def rebuild(self, assignment: AssignedAttempt, changes: Mapping[str, Any]) -> AsyncIterator[Job]:
+        """Give a job its files, and yield it without starting it. `changes` to its spec do not affect its inputs."""
+        spec = assignment.parse_spec(JobSpec).model_copy(update=changes)
+        job = await self._build_job(assignment.dispatch, spec, self._inherited_env.select(None))
+        try:
+            yield await self._stage_inputs(assignment, spec, job)
+        finally:
+            with contextlib.suppress(TimeoutError):  # The host is down, and a cleanup will remove the directory.
+                await asyncio.wait_for(self._files.host.remove(assignment.ref), _STOPPED_COLLECTION_TIMEOUT_S)
 
     async def _start_driver(self, assignment: AssignedAttempt, on_staged: Callable[[], None]) -> StartedJob:
         from warrener.targets.local import LocalTarget

@@ -389,6 +389,7 @@ class JobFiles:
         if resolved.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
             await files.fetch(produced)
             warnings += await run_in_thread(_deliver, resolved.project_dir, files, entries, spec, resolved.upstream)
+        assignment.warning = "; ".join(warnings)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
         manifest = await files.save(Manifest(entries), is_durable=False) if entries else ""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import json
 import os
 import sys
 import zlib
@@ -32,6 +33,7 @@ from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, regis
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
+from warrener.targets.interactive import offer_through_pipe, run_interactively
 from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.programs import hash_programs
@@ -77,6 +79,11 @@ def main(options: dict[str, Any]) -> None:
     serve_rpc(_TargetRpcHandler(root, target, lease_dir))
 
 
+def run_offered_job(pipe: str) -> None:
+    """Run the job of `offer_job` in the SSH session that has the user's terminal."""
+    sys.exit(run_interactively(codec.decode_job(json.loads(Path(pipe).read_bytes()))))
+
+
 class _TargetRpcHandler(StoreRpcHandler):
     """Starts, polls and stops jobs on this host for a remote worker. Each public method is one RPC method."""
 
@@ -109,6 +116,14 @@ class _TargetRpcHandler(StoreRpcHandler):
         await asyncio.to_thread(self._restore_scripts, self._site.root)
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)
         return list(result) if isinstance(result, JobPostponed) else None
+
+    async def offer_job(self, job: dict[str, Any]) -> list[str]:
+        """Return the command with which another SSH session runs a job, with the login environment of this one."""
+        pipe, env = Path(job["input_list"]).with_name("job"), get_base_env(inherit_all=True) | job["env"]
+        offer_through_pipe(pipe, json.dumps(job | {"env": env}).encode())
+        script = f"import sys; sys.path[:0] = sys.argv[2:]; import {__name__} as it; it.run_offered_job(sys.argv[1])"
+        libraries = f"LD_LIBRARY_PATH={os.environ.get('LD_LIBRARY_PATH', '')}"  # Python may come from a module.
+        return ["env", libraries, sys.executable, "-I", "-c", script, str(pipe), str(Path(__file__).parents[3])]
 
     def _restore_scripts(self, root: Path) -> None:
         """Write the scripts that a scratch purge has deleted. The bootstrap does so only when a worker connects."""
