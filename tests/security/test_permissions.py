@@ -89,6 +89,7 @@ MATRIX = [
         "GET ~/runs/$waiting_run/explanation", "GET ~/runs/$run/graph", "GET ~/runs/$run/timeline",
         "GET ~/runs/$run/resources", "GET ~/runs/$run/provenance",
         "GET ~/runs/$run/files/out.txt", "GET ~/runs/$run/file-pages?path=out.txt", "GET ~/runs/$run/directory",
+        "GET ~/runs/$run/file-origin?path=out.txt", "GET ~/runs/$run/task-inputs?task=work",
         "GET ~/runs/$waiting_run/tasks?wait_reason=true", "GET ~/runs/$run/tasks/work",
         "GET ~/runs/$run/tasks/work/dependencies", "GET ~/runs/$run/tasks/work/output",
         "GET ~/runs/$run/tasks/work/explanation", "GET ~/runs/$run/tasks/work/logs",

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from warrener.api.base import RequestModel, ResponseModel
 from warrener.core.field_types import Seconds
+from warrener.core.json_utils import Json
 
 
 class DirectoryEntryView(ResponseModel):
@@ -54,6 +55,33 @@ class RunDirectoryView(ResponseModel):
     remote: AbsentFilesView = Field(default=AbsentFilesView(), description="The files on a target or in a bucket.")
     lost: AbsentFilesView = Field(default=AbsentFilesView(), description="The files that are no longer stored.")
     is_pending: bool = Field(default=False, description="Whether the request must be repeated.")
+
+
+class TaskInputsView(ResponseModel):
+    """What a worker needs to give a task its files."""
+
+    spec: dict[str, Json] = Field(description="The rendered spec of its latest attempt, or of a first one.")
+    task_queue: str
+    layers: list[tuple[int, str, bool]] = Field(
+        description="For each upstream task that has succeeded: its number, the digest of the manifest of its outputs, "
+        "and whether it is a direct dependency."
+    )
+    pending_writes: list[tuple[list[str], list[int]]] = Field(
+        default=[],
+        description="For the task that publishes: the output patterns of each task that has not succeeded, with the "
+        "upstream tasks whose files it would have replaced.",
+    )
+
+
+class FileOriginView(ResponseModel):
+    """The task that has written one of a run's files."""
+
+    task: str
+    digest: str = Field(description="The SHA-256 digest of the file.")
+    inputs: dict[str, str | None] = Field(
+        description="The files that the task has read, each with the task that wrote it, or null for a source file."
+    )
+    lineage: list[int] = Field(description="The numbers of the task and of all whose files have gone into this one.")
 
 
 class JsonTextPage(ResponseModel):

@@ -392,6 +392,9 @@ class CheckInputsRequest(RunCommandRequest):
     env_id: str | None = Field(
         default=None, pattern=r"^[0-9a-f]{32}$", description="Set by local clients, as in a submission."
     )
+    tasks: list[Annotated[int, Field(ge=0, le=2**31 - 1)]] = Field(
+        default=[], max_length=1_000_000, description="The numbers of the tasks to check. The default is all."
+    )
 
 
 class ChangedInputs(ResponseModel):

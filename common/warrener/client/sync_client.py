@@ -204,6 +204,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     get_outputs = blocking(_CombinedClientApi.get_outputs)
     get_output = blocking(_CombinedClientApi.get_output)
     list_files = blocking(_CombinedClientApi.list_files)
+    get_task_inputs = blocking(_CombinedClientApi.get_task_inputs)
+    get_file_origin = blocking(_CombinedClientApi.get_file_origin)
     get_run_directory = blocking(_CombinedClientApi.get_run_directory)
     locate_file = blocking(_CombinedClientApi.locate_file)
     download_file = blocking(_CombinedClientApi.download_file)

@@ -97,15 +97,26 @@ class DependencyGraph:
         return {n: sorted(indexes) for n, indexes in found.items()}
 
 
-def list_run_layers(tx: Transaction, run: RunId) -> list[Layer]:
-    """Return the outputs of all succeeded tasks and items of a run, in dependency order."""
+def list_run_layers(tx: Transaction, run: RunId, reader: TaskRow | None = None) -> list[Layer]:
+    """Return the outputs of a run's succeeded tasks and items in dependency order, or only those that one task gets."""
     if not (found := tx.tasks.list_committed_files(run)):
         return []
     rows = tx.tasks.list_top_level(run)
-    positions = DependencyGraph.from_rows(rows, tx.tasks.list_top_level_needs(run)).positions
+    graph = DependencyGraph.from_rows(rows, tx.tasks.list_top_level_needs(run))
     # A map that is rerun keeps the rows of its earlier items.
     started = {row.n for row in rows if row.state is not TaskState.WAITING}
     items = {m.n: range(m.first, m.first + m.size) for m in tx.maps.list_with_items(run) if m.n in started}
+    is_direct = dict.fromkeys(graph.positions, False)
+    if reader is not None:
+        upstream = graph.list_upstream(reader.n if reader.parent is None else reader.parent)
+        is_direct = {task.n: task.is_direct for task in upstream}
+        if reader.parent in items:
+            index = reader.n - items[reader.parent].start
+            items |= {n: items[n][index : index + 1] for n, is_whole, _ in upstream if n in items and not is_whole}
     current = ((n if of is None else of, n, text) for n, of, text in found if of is None or n in items.get(of, ()))
-    ordered = sorted((positions[task], n, text) for task, n, text in current)
-    return [Layer(n, manifest) for _, n, text in ordered if (manifest := parse_task_files(text).outputs)]
+    ordered = sorted(
+        (graph.positions[task], n, text, is_direct[task]) for task, n, text in current if task in is_direct
+    )
+    return [
+        Layer(n, manifest, direct) for _, n, text, direct in ordered if (manifest := parse_task_files(text).outputs)
+    ]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -26,12 +26,11 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import WORK_STATES, TaskRow
 from warrener.messages.files import InputQuery, parse_task_files
 from warrener.workflows.embedded_files import check_embedded_files, suggest_linked_run
-from warrener.workflows.planning.task_results import load_task_results
-from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec, resolve_spec
+from warrener.workflows.planning.unresolved_spec import has_fast_inputs
 from warrener.workflows.source_digests import get_local_path
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.tasks import render_task_spec
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _MAX_NAMED_CHANGES = 3
@@ -59,16 +58,20 @@ class InputChanges(NamedTuple):
         return {CHANGED_FIELD: self.tasks, "changes": self.summary} if self.tasks else {}
 
 
-async def find_changed_inputs(gateway: GatewayContext, run: RunRow, env_id: str | None = None) -> InputChanges:
+async def find_changed_inputs(
+    gateway: GatewayContext, run: RunRow, env_id: str | None = None, only: Collection[int] = ()
+) -> InputChanges:
     """Return the succeeded or running tasks of a run and its child runs that have read something that has changed.
 
     `env_id` identifies the variables of a local command. They apply if the run has finished, or has lost its own.
+    `only` limits the check to the tasks with these numbers.
 
     Raises:
         ConflictError: If that cannot be determined, or the run cannot continue with its definition.
     """
-    await check_definition(gateway, run)
+    await check_definition(gateway, run, check_files=not only)
     root, checks = await gateway.read(lambda tx: (_get_root(tx, run), [*_iter_checks(tx, run)]))
+    checks = [check for check in checks if not only or check.query.n in only]
     is_lost = bool(root.env_id and gateway.local_server and not gateway.local_server.has_env(root.env_id))
     env_id = env_id if env_id and root.env_id and (is_lost or root.is_finished) else root.env_id
     queues = sorted({check.task_queue for check in checks if check.task_queue})
@@ -167,7 +170,11 @@ def _iter_checks(tx: Transaction, run: RunRow, caller: tuple[int, str] | None = 
             continue
         with suppress(TaskFailedError):  # An upstream task has run again on its own, and has failed.
             query = InputQuery(
-                n=target, job=_render(tx, row), is_fast=has_fast_inputs(row), time_s=time.timestamp(), recorded=recorded
+                n=target,
+                job=render_task_spec(tx, row),
+                is_fast=has_fast_inputs(row),
+                time_s=time.timestamp(),
+                recorded=recorded,
             )
             yield _Check(name, run, row.task_queue if is_job else "", query)
 
@@ -184,10 +191,3 @@ def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQue
     if patterns and (times := [time for row in users if (time := row.dispatched_at or row.finished_at)]):
         directory = {name: value for name, value in spec["template"].items() if name in DIRECTORY_FIELDS}
         yield InputQuery(n=n, job={"argv": ["true"], "inputs": patterns, **directory}, time_s=min(times).timestamp())
-
-
-def _render(tx: Transaction, row: TaskRow) -> dict[str, Json]:
-    if not (spec := parse_unresolved_spec(row)):
-        return row.parse_spec()
-    results = load_task_results(tx, row.run, spec, eval_budget=TemplateCostBudget())
-    return resolve_spec(spec, results, attempt=max(1, row.attempt), eval_budget=TemplateCostBudget())

@@ -103,6 +103,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/runs/{run}/resources": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/files/{path}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/file-pages": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/file-origin": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/task-inputs": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/directory": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/tasks": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/tasks/{name}": VIEW_OBJECT,

@@ -12,7 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from warrener.api.run_files import DirectoryEntryView, JsonTextPage, RunDirectoryView, RunFilePageView
+from warrener.api.run_files import (
+    DirectoryEntryView,
+    FileOriginView,
+    JsonTextPage,
+    RunDirectoryView,
+    RunFilePageView,
+    TaskInputsView,
+)
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
 from warrener.core.errors import ConflictError
@@ -67,6 +74,23 @@ class RunFileApi(ClientApiBase):
         while (view := await self._get(RunDirectoryView, build_path("runs", run, "directory"))).is_pending:
             pass
         return view
+
+    async def get_task_inputs(self, run: str, task: str) -> TaskInputsView:
+        """Return the rendered spec of a task, and the manifests of its upstream tasks.
+
+        Raises:
+            NotFoundError: If there is no such task, or if its spec cannot be rendered.
+        """
+        return await self._get(TaskInputsView, build_path("runs", run, "task-inputs"), task=task)
+
+    async def get_file_origin(self, run: str, path: str) -> FileOriginView:
+        """Return the task that has written one of a run's files, and what it has read.
+
+        Raises:
+            NotFoundError: If the run has no such file.
+            ConflictError: If no worker at the run's site responds.
+        """
+        return await self._get(FileOriginView, build_path("runs", run, "file-origin"), path=path)
 
     async def locate_file(self, run: str, path: str) -> Path | None:
         """Return the path of a file or directory in a run's directory, or `None` if it can only be downloaded.

@@ -341,14 +341,16 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             key=key,
         )
 
-    async def check_inputs(self, run: str) -> str:
+    async def check_inputs(self, run: str, tasks: Sequence[int] = ()) -> str:
         """Return a text that names the changed inputs of a run's succeeded and running tasks, or an empty string.
+
+        `tasks` limits the check to the tasks with these numbers.
 
         Raises:
             ConflictError: If no worker can examine the inputs.
         """
         path = build_path("runs", run, "check-inputs")
-        request = HttpRequest("POST", path, body={"name": self._owner}, timeout_s=LARGE_TIMEOUT_S)
+        request = HttpRequest("POST", path, body={"name": self._owner, "tasks": [*tasks]}, timeout_s=LARGE_TIMEOUT_S)
         return (await self._send(ChangedInputs, request)).summary
 
     async def change(

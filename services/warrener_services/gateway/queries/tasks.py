@@ -9,11 +9,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from warrener.api.run_files import JsonTextPage
+from warrener.api.run_files import JsonTextPage, TaskInputsView
 from warrener.api.tasks import OutputPreviewView, TaskDependenciesView, TaskPage, TaskSortOrder, TaskView
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import normalize_path
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.base import Transaction
 from warrener.db.rows.tasks import (
@@ -21,7 +23,10 @@ from warrener.db.rows.tasks import (
     TaskRow,
     list_failed_tries,
 )
+from warrener.files.manifest import NO_TASK
+from warrener.messages.files import Layer
 from warrener.messages.usage_and_progress import parse_usage
+from warrener.workflows.layers import list_run_layers
 from warrener.workflows.planning.task_results import format_output_page, load_task_results
 from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
@@ -29,6 +34,7 @@ from warrener.workflows.planning.unresolved_spec import (
     replace_memory,
     resolve_spec,
 )
+from warrener.workflows.spec.directory import to_wildcards
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.queries.runs import build_map_views, build_task_view, build_task_views, build_views
 
@@ -141,6 +147,38 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     latest_bytes = task.auto_memory_bytes if attempt == task.attempt else None
     memory_bytes = latest_bytes if usage is None else usage.requested.memory_bytes
     return spec if memory_bytes is None else replace_memory(spec, memory_bytes)
+
+
+def render_task_spec(tx: Transaction, task: TaskRow) -> dict[str, Json]:
+    """Return a task's spec with its templates rendered. Raise `TaskFailedError` if that is impossible."""
+    if not (spec := parse_unresolved_spec(task)):
+        return task.parse_spec()
+    results = load_task_results(tx, task.run, spec, eval_budget=TemplateCostBudget())
+    return resolve_spec(spec, results, attempt=max(1, task.attempt), eval_budget=TemplateCostBudget())
+
+
+def list_task_layers(tx: Transaction, task: TaskRow) -> list[Layer]:
+    """Return the outputs that a task gets from those of its upstream tasks that have succeeded."""
+    if (call := task.wait_state.call) is not None:
+        return [Layer(NO_TASK, call.manifest, is_direct=True)] if call.manifest else []
+    return list_run_layers(tx, task.run, task)
+
+
+def build_task_inputs(tx: Transaction, task: TaskRow) -> TaskInputsView:
+    """Describe what a task gets. Raise `NotFoundError` if its spec cannot be rendered."""
+    try:
+        has_attempt_spec = task.attempt and task.templated
+        spec = get_attempt_spec(tx, task, task.attempt) if has_attempt_spec else render_task_spec(tx, task)
+    except TaskFailedError as error:
+        raise NotFoundError(f"the task spec of {task.name} cannot be rendered: {error}") from error
+    pending = []
+    for row in tx.tasks.list_top_level(task.run) if task.name == PUBLISH_TASK_NAME else ():
+        if row.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED):
+            outputs = (parse_unresolved_spec(row).get("template") or row.parse_spec()).get("outputs", ())
+            if patterns := [normalize_path(to_wildcards(text)) for text in outputs]:
+                pending.append((patterns, [layer.task for layer in list_run_layers(tx, task.run, row)]))
+    layers = list_task_layers(tx, task)
+    return TaskInputsView(spec=spec, task_queue=task.task_queue, layers=[*layers], pending_writes=pending)
 
 
 def build_output_page(tx: Transaction, task: TaskRow, start: int) -> JsonTextPage:

@@ -77,7 +77,8 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
 async def check_inputs(run: RunIdParam, request: CheckInputsRequest, gateway: GatewayDep) -> ChangedInputs:
     """Compare what the succeeded and running tasks have read with the current files, as a rerun does. Nothing runs."""
     found = await gateway.read(lambda tx: find_run(tx, run))
-    return ChangedInputs(summary=(await find_changed_inputs(gateway, found, request.env_id)).summary)
+    changes = await find_changed_inputs(gateway, found, request.env_id, {*request.tasks})
+    return ChangedInputs(summary=changes.summary)
 
 
 @router.post("/change", status_code=202, summary="Change a priority, or the parameters of a queued run")

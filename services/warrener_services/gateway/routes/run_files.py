@@ -13,15 +13,18 @@ from urllib.parse import quote
 from fastapi import Path, Query
 from fastapi.responses import StreamingResponse
 
-from warrener.api.run_files import RunDirectoryView, RunFilePageView
+from warrener.api.run_files import FileOriginView, RunDirectoryView, RunFilePageView, TaskInputsView
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
+from warrener.core.field_types import SanitizeForStorage
 from warrener.db.rows.runs import RunRow
 from warrener.files.manifest import is_inner_path
 from warrener.messages.files import Layer
 from warrener.messages.run_files import MAX_PATH_LENGTH, RunFileResponse
 from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.file_origins import find_file_origin
 from warrener_services.gateway.queries.runs import find_run, find_task
+from warrener_services.gateway.queries.tasks import build_task_inputs
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.site_files import SiteFileClient
 
@@ -89,6 +92,26 @@ async def get_run_directory(run: RunIdParam, gateway: GatewayDep) -> RunDirector
         raise ConflictError(f"the directory of run {reader.run.id} cannot be created: {response.error}")
     fields = response.model_dump(include={"is_pending", "remote", "lost"})
     return RunDirectoryView(path=response.local_path or None, **fields)
+
+
+@router.get("/file-origin", summary="Find the task that has written a file")
+async def get_file_origin(
+    run: RunIdParam,
+    path: Annotated[str, Query(max_length=MAX_PATH_LENGTH, description=_PATH_DESCRIPTION)],
+    gateway: GatewayDep,
+) -> FileOriginView:
+    """Return the task that has written one of the run's files, and the files that it has read."""
+    return await find_file_origin(gateway, await gateway.read(lambda tx: find_run(tx, run)), path)
+
+
+@router.get("/task-inputs", summary="Get what is needed to rebuild a task's directory")
+async def get_task_inputs(
+    run: RunIdParam,
+    task: Annotated[str, Query(max_length=1_000, description="The name of the task."), SanitizeForStorage],
+    gateway: GatewayDep,
+) -> TaskInputsView:
+    """Return the rendered spec of a task, and the manifests of its upstream tasks."""
+    return await gateway.read(lambda tx: build_task_inputs(tx, find_task(tx, run, task)[1]))
 
 
 class _RunReader:
