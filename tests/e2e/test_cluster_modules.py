@@ -12,6 +12,7 @@ import pytest
 from tests.e2e.test_containers import busybox, registry  # noqa: F401 - fixtures
 from tests.e2e.test_target_flag import CLUSTER, Project, project  # noqa: F401 - a fixture
 from tests.integration.test_environments_at_targets import release_wheel
+from tests.support.account import get_ordinary_account
 from tests.support.servers.containers import TOOLS
 
 pytestmark = [pytest.mark.ssh, pytest.mark.containers, pytest.mark.timeout(600)]
@@ -57,3 +58,7 @@ def test_packages_and_containers_work_with_modules(project: Project, busybox: st
     project.run("warrener", "run", "w.yaml", "--target", CLUSTER, WARRENER_TARGET_INIT="module load python")
     results = [project.read_lines(f"results/{name}") for name in tasks]
     assert results == [["2", "other", f"{home}/python"], ["yes", "plain", "linked"]]
+    debug = f"{get_ordinary_account().python} -m warrener_services.cli debug last"
+    for name, lines in zip(tasks, results, strict=True):
+        project.run("sh", "-c", f"echo './.command.sh; cat {name}' | {debug} {name} >debugged")
+        assert project.read_lines("debugged") == lines

@@ -33,6 +33,7 @@ from tests.support.servers.containers import (
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import find_free_port
 from tests.support.servers.sshd import SshServer
+from tests.support.terminal import type_into
 from tests.support.users import create_user
 from tests.support.waiting import wait_until
 from warrener.broker.permissions import get_pool_permissions
@@ -220,6 +221,19 @@ def count(data):
 def flow():
     return count(make())
 """
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_debug_opens_a_shell_in_the_container(make_user, busybox, engine):
+    user, account = make_user(engine), get_ordinary_account()
+    (user.home / "note").write_text("noted")
+    task = {"container": busybox, "env": {"OWN": "it's"}, "shell": "echo $FROM_IMAGE $OWN $(cat note); exit 3"}
+    user.run_workflow(tasks={"t": task}, code=1)
+    argv = account.wrap_command(account.python, "-m", "warrener_services.cli", "debug", "last")
+    code, screen = type_into(argv, "(debug) ", ["./.command.sh", "exit $?"], cwd=user.home, env=user.env)
+    assert (code, "yes it's noted" in screen) == (3, True), screen
+    piped = subprocess.run(argv, input=b"cat note", cwd=user.home, env=user.env, capture_output=True, check=True)
+    assert piped.stdout == b"noted"
 
 
 @pytest.mark.samtools

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.terminal import WARRENER, Terminal
+from tests.support.terminal import Terminal
 from warrener.client.sync_client import Client
 
 FLOWS = """\
@@ -71,6 +71,14 @@ def files():
 def stops(n: int):
     breakpoint()
     return step(n), bool(time.time()), bool(uuid.uuid4())
+
+@task
+def parse(path):
+    return int(text := path.read_text())
+
+@workflow
+def reads():
+    return parse(shell("printf many > {outputs}", outputs="count.txt"))
 """
 
 
@@ -87,13 +95,6 @@ def client(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> Iterator[Clie
     monkeypatch.setenv("WARRENER_STATE", terminal.environment["WARRENER_STATE"])
     with Client() as opened:
         yield opened
-
-
-def run_with_input(terminal: Terminal, text: str, *args: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [WARRENER, *args], cwd=terminal.directory, env=terminal.environment, input=text, capture_output=True, text=True,
-        timeout=90, check=False,
-    )  # fmt: skip
 
 
 def test_run_shows_calls_and_one_log_but_no_turns(terminal: Terminal, client: Client) -> None:
@@ -118,13 +119,24 @@ def test_failed_call_is_blamed_and_debugged_with_its_arguments_and_the_current_c
     shown = terminal.run("run", "flows.py:fails").stdout
     assert "\nTask fit failed: ZeroDivisionError: division by zero\n  | Traceback" in shown
     assert "\nCalled at: flows.py:38\n" in shown
-    debugged = run_with_input(terminal, "p x, model.size, len(rows)\nq\n", "debug", "last/fit")
+    debugged = terminal.run("debug", "last/fit", typed="p x, model.size, len(rows)\nq\n")
     assert (debugged.returncode, "(Pdb) (0, 7, 50000)\n" in debugged.stdout) == (1, True)
     assert "--in-process" in terminal.run("debug", "last/workflow").stderr
     (terminal.directory / "flows.py").write_text(FLOWS.replace(") / x", ") * x"))
     fixed = terminal.run("debug", "last")
     (terminal.directory / "flows.py").write_text(FLOWS)
     assert (fixed.returncode, fixed.stderr) == (0, "fit has succeeded this time. The run has not changed.\n")
+
+
+@pytest.mark.slow
+def test_debugged_function_gets_its_upstream_files_and_a_command_gets_a_shell(terminal: Terminal) -> None:
+    assert terminal.run("run", "flows.py:reads").returncode == 1
+    (terminal.directory / "count.txt").unlink()
+    debugged = terminal.run("debug", "last", typed="p text\nq\n")
+    assert "(Pdb) 'many'\n" in debugged.stdout, debugged.stderr
+    origin = json.loads(terminal.check_output("why", "count.txt", "--json"))
+    assert origin["unchecked"] == ["edits to the workflow itself, which `warrener run --dry-run` shows"]
+    assert terminal.run("debug", "last", origin["task"], typed="./.command.sh; cat *").stdout == "many"
 
 
 @pytest.mark.slow
@@ -160,7 +172,7 @@ def test_dry_run_goes_as_far_as_results_are_known_and_skips_finally(terminal: Te
 
 @pytest.mark.slow
 def test_breakpoint_works_in_process_and_validate_warns_of_clocks(terminal: Terminal) -> None:
-    done = run_with_input(terminal, "p n * 2\nc\n", "run", "flows.py:stops", "-p", "n=21", "--in-process")
+    done = terminal.run("run", "flows.py:stops", "-p", "n=21", "--in-process", typed="p n * 2\nc\n")
     assert done.stdout.endswith("(Pdb) 42\n(Pdb) Returned: (22, True, True)\n")
     warnings = terminal.run("validate", "flows.py").stderr.splitlines()
     assert [line.split()[1:3] for line in warnings] == [

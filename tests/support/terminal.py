@@ -6,11 +6,11 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 WARRENER = str(Path(sys.executable).with_name("warrener"))
 _EXCLUDED_VARIABLES = (
@@ -34,11 +34,11 @@ class Terminal:
         ours = {"WARRENER_STATE": str(directory / "state"), "WARRENER_LOAD_THROTTLE": "false", "TERM": "xterm"}
         return cls(directory, clean | ours | settings)
 
-    def run(self, *args: str, **env: str) -> subprocess.CompletedProcess[str]:
-        """Run a `warrener` command. `env` holds additional environment variables."""
+    def run(self, *args: str, typed: str = "", **env: str) -> subprocess.CompletedProcess[str]:
+        """Run a `warrener` command with `typed` as its input. `env` holds additional environment variables."""
         return subprocess.run(
             [WARRENER, *args], cwd=self.directory, env=self.environment | env, capture_output=True, text=True,
-            timeout=90, stdin=subprocess.DEVNULL, check=False,
+            timeout=90, input=typed, check=False,
         )  # fmt: skip
 
     def check_output(self, *args: str) -> str:
@@ -90,6 +90,25 @@ class Terminal:
         assert up.returncode == 0, rest
         assert "Stopping" in rest
         assert not (self.directory / "state/gateway.sock").exists()
+
+
+def type_into(argv: Sequence[str], prompt: str, lines: Sequence[str], **options: Any) -> tuple[int, str]:
+    """Run a command on a real terminal, type one line after each prompt, and return its exit code and the screen."""
+    keyboard, terminal = os.openpty()
+    streams: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), terminal)
+    with (
+        subprocess.Popen(["setsid", "--ctty", "--wait", *argv], **streams, **options) as process,
+        os.fdopen(keyboard, "r+b", buffering=0) as device,
+    ):
+        os.close(terminal)
+        screen, typed = "", 0
+        with suppress(OSError):  # The last process has closed the terminal.
+            while chunk := device.read(4096):
+                screen += chunk.decode(errors="replace")
+                if typed < min(screen.count(prompt), len(lines)):
+                    device.write(f"{lines[typed]}\r".encode())
+                    typed += 1
+        return process.wait(), screen
 
 
 def wait_until_ready(up: subprocess.Popen[str]) -> str:

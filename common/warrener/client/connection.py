@@ -19,6 +19,7 @@ from warrener.core.users import is_api_token
 
 if TYPE_CHECKING:
     from warrener.api.admin import GatewayHealthView
+    from warrener.client.local_server import LocalServerSession
 
 T = TypeVar("T")
 BusyCallback = Callable[[OverloadedError, float], None]
@@ -43,6 +44,11 @@ class GatewayConnection(ABC):
     def is_local(self) -> bool:
         """Whether the last request went to an embedded server or to `warrener up`."""
         return self._session is not None and self._session.record is not None
+
+    @property
+    def local_session(self) -> LocalServerSession | None:
+        """The session with that server, if `is_local`."""
+        return self._session if self.is_local else None
 
     @property
     def token(self) -> str:

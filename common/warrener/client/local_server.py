@@ -161,7 +161,7 @@ class LocalServerSession:
             read_only: Whether a server without a scheduler and workers is sufficient.
             slots: The number of slots of a new server.
         """
-        self._configuration, self._directory = configuration, directory
+        self.configuration, self._directory = configuration, directory
         self._creates_state, self._read_only, self._slots = creates_state, read_only, slots
         self.is_automatic = not creates_state
         self._has_workflow = self._submits = False
@@ -205,11 +205,11 @@ class LocalServerSession:
     def expect_submission(self) -> None:
         """From now on, require a full server whose default target is the configured one, if any."""
         self._read_only, self._submits = False, True
-        if self._configuration.get("target") and self.live_gateway:
+        if self.configuration.get("target") and self.live_gateway:
             self._check_default_target()
 
     def _check_default_target(self) -> None:
-        if self._submits and (wanted := self._configuration.get("target")) not in ("", self.settings["target"]):
+        if self._submits and (wanted := self.configuration.get("target")) not in ("", self.settings["target"]):
             raise InvalidSettingsError(
                 f"a server is already running on {self.state_dir} with the target {self.settings['target']}; "
                 f"to start a run on {wanted}, use `warrener run --detach`"
@@ -301,12 +301,12 @@ class LocalServerSession:
             state, may_start = self._choose_state()
             if state is not None and self._connect_to(state, may_start=False, may_replace=may_start):
                 return True
-            if not self._configuration.get("state"):
+            if not self.configuration.get("state"):
                 for shared in _list_shared_states(state):
                     with suppress(InvalidSettingsError):  # The directory may be read-only, or used by another host.
                         if self._connect_to(shared, may_start=False):
                             return True
-            if state is None or not may_start or _has_fleet_gateway(self._configuration):
+            if state is None or not may_start or _has_fleet_gateway(self.configuration):
                 return False
             return self._connect_to(state, may_start=True)
 
@@ -315,8 +315,8 @@ class LocalServerSession:
 
     def _choose_state(self) -> tuple[Path | None, bool]:
         """Return the state directory to use, and whether an embedded server may be started on it."""
-        if self._configuration.get("state"):
-            state = find_state_dir(self._configuration)
+        if self.configuration.get("state"):
+            state = find_state_dir(self.configuration)
             assert state is not None
             # Other commands must not take the directory of a `warrener up` or a fleet that happens to be stopped.
             is_project = states.is_project_state(state)
@@ -380,7 +380,7 @@ class LocalServerSession:
 
     def _connect_to(self, state: Path, *, may_start: bool, may_replace: bool = False) -> bool:
         if may_start:
-            states.create_state_dir(state, is_named_by_project=self._configuration.is_untrusted("state"))
+            states.create_state_dir(state, is_named_by_project=self.configuration.is_untrusted("state"))
         elif not os.access(state / states.SERVER_LOCK, os.W_OK):
             return False
         with states.hold_start_lock(state):
@@ -402,9 +402,9 @@ class LocalServerSession:
         if len(self._start_times_s) > _MAX_STARTS:
             raise ServerStartError(f"the embedded server keeps stopping{_format_log_tail(self._get_log_path(state))}")
         project = state.parent if state.name == states.STATE_DIR_NAME else (self._directory or Path()).absolute()
-        environment = os.environ | self._configuration.variables
+        environment = os.environ | self.configuration.variables
         if mode == "read-only":  # A watcher with other settings may pass this server the port for browsers.
-            for value in _list_untrusted_access_settings(self._configuration):
+            for value in _list_untrusted_access_settings(self.configuration):
                 del environment[value.variable]
         claim = states.claim_server(state, mode)
         try:
@@ -487,7 +487,7 @@ class ServerWatcher(LocalServerSession):
 
     def create_session(self, *, read_only: bool = True) -> LocalServerSession:
         """Return an ordinary session for the state directory that is being watched."""
-        session = LocalServerSession(self._configuration, read_only=read_only)
+        session = LocalServerSession(self.configuration, read_only=read_only)
         session.state_dir, session.record = self.state_dir, self.record
         return session
 
@@ -560,7 +560,7 @@ class ServerWatcher(LocalServerSession):
             session.close(wait=False)
 
     def _choose_state(self) -> tuple[Path | None, bool]:
-        state = find_state_dir(self._configuration) or states.get_default_state_dir()
+        state = find_state_dir(self.configuration) or states.get_default_state_dir()
         return state, self._may_restart(state)
 
     def _may_restart(self, state: Path) -> bool:
@@ -582,7 +582,7 @@ class ServerWatcher(LocalServerSession):
         return True
 
     def _start(self, state: Path, mode: ServerMode) -> tuple[ServerRecord, ControlConnection]:
-        if untrusted := _list_untrusted_access_settings(self._configuration):
+        if untrusted := _list_untrusted_access_settings(self.configuration):
             raise InvalidSettingsError(
                 f"{untrusted[0].location}: this file sets {untrusted[0].setting}, which could let others into the web "
                 f"UI. If you trust it, move this line into a profile in {get_user_config_path()}"

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from warrener.api.runs import RunDetailView
-from warrener.api.tasks import TaskView
+from warrener.api.tasks import TaskDetailView, TaskView
 from warrener.client.job_locations import format_job, format_partial_output
 from warrener.client.published_files import PublishedFiles, list_published_files
 from warrener.client.run_progress import (
@@ -21,14 +22,18 @@ from warrener.client.run_progress import (
 )
 from warrener.client.sync_client import Client
 from warrener.core.control_characters import shorten_reason
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import FailureCause, NotFoundError, TaskFailedError
+from warrener.core.redaction import REDACTED, redact_for_sharing, redact_param
 from warrener.core.run_states import RunState
+from warrener.core.shell_and_paths import format_command
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, is_environment_task
 from warrener.core.task_states import TaskState
 
 LOG_TAIL_LINES = 20
 OMITTED_FRAMES = "  … (frames in libraries)"
 """The line that replaces consecutive frames of installed packages in a long traceback."""
+_MAX_COMMAND_LINES = 12
+_MIN_SECRET_CHARS = 4
 _MAX_TRACEBACK_LINES = 1_000
 _LIBRARY_FRAMES_PATTERN = re.compile(
     r'(?:^  File "(?:[^"\n]*/(?:site|dist)-packages/[^"\n]*|[^"\n]*\.(?:pyx|pxi))", line .*\n(?:    .*\n)*)+',
@@ -57,6 +62,8 @@ class TaskFailure:
         has_log: Whether the task printed anything.
         partial_output_location: The directory with the files that it wrote and its host, or an empty string.
         caller: For a call of a workflow function, the line at which that has got the exception, if it is known.
+        command: The result of `read_command`.
+        has_shell: Whether it is a command that has run for the user's own server.
     """
 
     run: str
@@ -67,24 +74,29 @@ class TaskFailure:
     has_log: bool
     partial_output_location: str = ""
     caller: str = ""
+    command: Sequence[str] = ()
+    has_shell: bool = False
 
     @property
     def is_debuggable(self) -> bool:
-        """Whether it is a call of a workflow function that has raised an exception in an importable function."""
+        """Whether it has a shell, or is a call that has raised an exception in an importable function."""
+        if self.command:
+            return self.has_shell
         is_exception = self.task.is_call and self.task.kind == TaskKind.JOB and self.task.cause == FailureCause.ERROR
-        return is_exception and not any(line.startswith('  File "<') for line in self.log_tail)
+        return is_exception and self.has_log and not any(line.startswith('  File "<') for line in self.log_tail)
 
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
         subject = "The workflow function" if self.task.is_driver else f"Task {self.label}"
         lines = [f"{subject} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
+        lines += format_command_lines(self.command)
         lines += [f"Job: {clean_output_line(format_job(self.task))}"] if self.task.job_id else []
         lines += [f"Files that it wrote: {self.partial_output_location}"] if self.partial_output_location else []
         lines += [f"Called at: {self.caller}"] if self.caller else []
-        hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
-        hints = [hint, *[f"To debug it: warrener debug {self.run}"] * self.is_debuggable]
-        return [*lines, *hints] if self.has_log and with_commands else lines
+        hints = [f"Full log: {format_logs_command(self.run, self.task.name)}"] * self.has_log
+        hints += [f"To debug it: warrener debug {self.run} {shlex.quote(self.task.name)}"] * self.is_debuggable
+        return [*lines, *hints] if with_commands else lines
 
 
 @dataclass(frozen=True)
@@ -242,7 +254,32 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
         has_log=bool(tail),
         partial_output_location=clean_output_line(format_partial_output(task)),
         caller=clean_output_line(caller[1]) if caller else "",
+        command=read_command(client, task) if task.attempt else (),
+        has_shell=client._connection.is_local,  # noqa: SLF001 - this module is part of the client
     )
+
+
+def read_command(client: Client, task: TaskDetailView) -> list[str]:
+    """Return the first lines of the rendered command of a job without secrets, or none for any other task."""
+    try:
+        spec = client.get_task_inputs(task.run, task.name).spec if task.kind == TaskKind.JOB else {}
+    except NotFoundError:
+        return []
+    if "function" in spec or "argv" not in spec:
+        return []
+    text = format_command(spec["argv"])
+    for name, value in client.get_params(task.run).items():
+        if isinstance(value, str) and len(value) >= _MIN_SECRET_CHARS and redact_param(name, value) == REDACTED:
+            text = text.replace(value, REDACTED)
+    lines = [*map(clean_output_line, redact_for_sharing(text).strip().split("\n"))]
+    if len(lines) > _MAX_COMMAND_LINES + 1:
+        lines[_MAX_COMMAND_LINES:] = [f"… ({len(lines) - _MAX_COMMAND_LINES:,} more lines)"]
+    return lines
+
+
+def format_command_lines(lines: Sequence[str]) -> list[str]:
+    """Return the result of `read_command` with its label."""
+    return ["Command:", *(f"  {line}" for line in lines)] if lines[1:] else [f"Command: {line}" for line in lines]
 
 
 def shorten_log(lines: Sequence[str]) -> list[str]:

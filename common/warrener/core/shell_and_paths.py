@@ -6,6 +6,7 @@ Use `normalize_path` wherever paths are compared.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Sequence
 
 POSIX_SHEBANG = "#!/bin/sh\n"
@@ -44,6 +45,11 @@ def build_script_command(script: str) -> list[str]:
     if not interpreter:
         raise ValueError("the #! line of the script names no interpreter; write for example #!/bin/sh")
     return [*interpreter, "-c", script]
+
+
+def format_command(argv: Sequence[str]) -> str:
+    """Return a command as shell text. For the default command of `build_script_command`, that is its script."""
+    return argv[-1] if tuple(argv[:-1]) == STRICT_BASH else shlex.join(argv)
 
 
 def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:

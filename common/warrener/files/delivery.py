@@ -20,11 +20,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
-from itertools import filterfalse, takewhile
+from itertools import filterfalse, product, takewhile
 from pathlib import Path
 
 from warrener.core import system
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import get_creation_key
 from warrener.files.base import MissingContentError
 from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
 from warrener.files.digests import lock
@@ -323,8 +324,7 @@ def open_delivery(
     project_dir = directory if project_dir is None else access.resolve(project_dir, writing=True)
     state_dir = project_dir / STATE_DIR_NAME
     state_dir = state_dir.resolve() if access.trusts_workflows else state_dir
-    place = directory.relative_to(project_dir) if directory.is_relative_to(project_dir) else directory
-    name = hashlib.sha256(os.fsencode(place)).hexdigest()[:16]
+    name = _get_record_name(directory, project_dir)
     with _open_path(state_dir / "delivered", create=True) as dir_fd:
         flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         descriptor = os.open(f"{name}.lock", flags, 0o666, dir_fd=dir_fd)
@@ -335,6 +335,22 @@ def open_delivery(
                 time.sleep(_LOCK_POLL_INTERVAL_S)
         with closing(Delivery(directory, state_dir, name, store, access)) as delivery:
             yield delivery
+
+
+def find_publisher(file: Path, project_dirs: Iterable[Path]) -> tuple[str, str] | None:
+    """Return the run of one of some projects that last published a file, and the file's path among its outputs."""
+    found = []
+    for project_dir, directory in product(project_dirs, file.parents):
+        name, path = _get_record_name(directory.resolve(), project_dir.resolve()), str(file.relative_to(directory))
+        with suppress(OSError):
+            record = DeliveryRecord((project_dir / STATE_DIR_NAME / f"delivered/{name}.json").read_bytes())
+            found += [(run, path)] if (run := record.get_publisher(path)) else []
+    return max(found, key=lambda pair: get_creation_key(pair[0]), default=None)
+
+
+def _get_record_name(directory: Path, project_dir: Path) -> str:
+    place = directory.relative_to(project_dir) if directory.is_relative_to(project_dir) else directory
+    return hashlib.sha256(os.fsencode(place)).hexdigest()[:16]
 
 
 @contextmanager

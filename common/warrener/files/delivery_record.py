@@ -27,6 +27,7 @@ class Publication(NamedTuple):
         logical_time: Its logical time in UTC and ISO 8601, if it has one.
         variants: The forms of the outputs whose paths differ between runs, such as `daily/*.csv`, each with what
             identifies this run's paths, such as the day. A run removes only the files of its own variant.
+        is_partial: Whether the run has failed, and so has only some of its results. It then removes nothing.
     """
 
     workflow: str
@@ -34,6 +35,7 @@ class Publication(NamedTuple):
     patterns: Sequence[str]
     logical_time: str = ""
     variants: Sequence[tuple[str, str]] = ()
+    is_partial: bool = False
 
     def get_owner(self, path: str) -> str:
         """Return a name for the runs whose results at a path replace each other."""
@@ -98,6 +100,11 @@ class DeliveryRecord:
         """Return whether any run has published a path."""
         return path in self._paths and bool(self._paths[path].owners)
 
+    def get_publisher(self, path: str) -> str | None:
+        """Return the newest run that has published a path, if any."""
+        owners = self._paths[path].owners.values() if path in self._paths else ()
+        return max((run for run, _ in owners), key=get_creation_key, default=None)
+
     def is_being_replaced(self, found: Entry) -> bool:
         """Return whether Warrener has written what was found, and `begin` has recorded its successor."""
         return self.has_written(found) and self._paths[found.path].contents[-1] != describe_content(found)
@@ -126,7 +133,7 @@ class DeliveryRecord:
         paths, stale = {entry.path for entry in entries}, list[str]()
         # A pattern without any results keeps the earlier ones, because its tasks were skipped.
         replaced = PathPatterns([each for each in run.patterns if any(is_selected(path, each) for path in paths)])
-        for path in sorted(self._paths.keys() - paths, reverse=True):
+        for path in () if run.is_partial else sorted(self._paths.keys() - paths, reverse=True):
             owners, owner = self._paths[path].owners, run.get_owner(path)
             if owner in owners and path in replaced and newer_units.keys().isdisjoint(list_units(path)):
                 if len(owners) == 1:

@@ -1,38 +1,72 @@
-"""Repeats a failed task on this machine, for `warrener debug`."""
+"""Repeats a task for `warrener debug`.
+
+This process acts as a job worker of the user's own server, with a dispatch that no scheduler knows. The job therefore
+gets its files and its software from the same code as a real attempt.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
 import pdb  # noqa: T100
+import secrets
 import sys
-from collections.abc import Mapping
-from contextlib import chdir
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AsyncExitStack, chdir, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from warrener.api.run_files import TaskInputsView
 from warrener.api.tasks import TaskDetailView
 from warrener.client.function_packages import find_project_root
 from warrener.client.python_files import find_module_file, import_file
 from warrener.client.results import download_arguments
+from warrener.client.run_summary import format_command_lines, read_command
 from warrener.client.sync_client import Client
 from warrener.client.user_code import format_user_traceback, is_user_file
-from warrener.core.errors import InvalidRequestError
+from warrener.core.concurrency import cancel_and_wait
+from warrener.core.errors import ConflictError, InvalidRequestError
+from warrener.core.ids import InstanceId
+from warrener.core.shell_and_paths import STRICT_BASH, build_script_command, format_command
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import get_queue_target
 from warrener.core.task_states import TaskState
+from warrener.files.base import MissingContentError
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.files import Layer
+from warrener.runtime.logs import configure_logs
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.job import PICKLED_MODULE, bind_positional, decode_argument, is_internal
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import ValueStore
+from warrener.worker.executor import AssignedAttempt
+from warrener.worker.targets import create_provider
+from warrener_services.cli.formatting.terminal import format_one_line, print_stderr
+from warrener_services.cli.launch.up import load_worker_settings
+from warrener_services.job_submission.factory import open_executor
+
+_SHELL_SCRIPT = """\
+chmod +x .command*.sh
+export PS1='(debug) $WARRENER_TASK$ ' HISTFILE="${WARRENER_OUTPUT%/*}/history"
+echo ./.command.sh >"$HISTFILE"
+[ -z "${BASH-}" ] || exec "$BASH" --norc
+exec /bin/sh
+"""
+"""Starts the user's shell. A startup file could put other software before that of the job, so none is read."""
+_FIRST_UNUSED_NUMBER = 500_000_000
+"""No task has such a number, so the directories, the checkpoint and the kept files of real attempts stay untouched."""
+_STATUS_INTERVAL_S = 2.0
 
 
-def load_failed_task(client: Client, run: str, name: str | None) -> TaskDetailView:
-    """Return a task that has failed, with the spec of its latest attempt. The default is the one that failed the run.
+def load_task(client: Client, run: str, name: str | None) -> TaskDetailView:
+    """Return a task that has started or was cached. The default is the one that failed the run.
 
     Raises:
-        InvalidRequestError: If the task has not failed, or has never started.
+        InvalidRequestError: If the task has not started, or is a map.
     """
     status = client.get_status(run, max_tasks=200)
     failed = [task.name for task in status.tasks if task.state is TaskState.FAILED and not task.is_driver]
@@ -41,27 +75,121 @@ def load_failed_task(client: Client, run: str, name: str | None) -> TaskDetailVi
         raise InvalidRequestError(f"run {status.id} has not failed because of a task; specify one{hint}")
     run, name = (status.id, name) if name or not status.failure else (status.failure.run, status.failure.task)
     task = client.get_task(run, name or "")
-    if not (task.attempt and (task.state is TaskState.FAILED or (task.tries and task.state is TaskState.WAITING))):
-        raise InvalidRequestError(f"{task.name} has no failed attempt to debug (state: {task.state}){hint}")
-    return client.get_task(run, task.name, attempt=task.attempt)
+    if task.is_map:
+        raise InvalidRequestError(f"{task.name} is a map; specify one of the items in `warrener tasks list {run}`")
+    if not (task.attempt or task.cache_hit or task.state is TaskState.SUCCEEDED):
+        raise InvalidRequestError(f"{task.name} has not started (state: {task.state}), so it cannot be debugged{hint}")
+    return task
 
 
-def debug_task(client: Client, task: TaskDetailView) -> bool:
-    """Repeat a failed task here, let the user examine its failure, and return whether it has succeeded this time.
+def debug_task(client: Client, task: TaskDetailView) -> int:
+    """Let the user examine a task, and return the exit code for the command.
 
     Raises:
-        InvalidRequestError: If this kind of task cannot be debugged, or its code or arguments are not available.
+        InvalidRequestError: If this task cannot be debugged here, or its code or arguments are not available.
+        ConflictError: If its inputs are no longer stored.
     """
     if task.is_driver:
         raise InvalidRequestError(
-            "the workflow function itself has failed; to debug it, add breakpoint() and use `warrener run --in-process`"
+            "this is the workflow function itself; to debug it, add breakpoint() and use `warrener run --in-process`"
         )
-    if not (task.is_call and "function" in task.spec and "kwargs" in task.spec):
+    inputs = client.get_task_inputs(task.run, task.name)
+    if task.kind != TaskKind.JOB or ("function" in inputs.spec and not task.is_call):
         raise InvalidRequestError(
-            f"{task.name} is not a call of a @task function in a job, and only those can be debugged; "
+            f"{task.name} is neither a command nor a call of a @task function in a job, so it cannot be debugged; "
             f"see `warrener status {task.run}/{task.name}`"
         )
-    return _debug_function(client, task, task.spec)
+    if "function" not in inputs.spec:
+        return _debug_command(client, task, inputs)
+    # The function runs in the project, so it gets its upstream files there, as a command with these inputs would.
+    spec = {name: value for name, value in inputs.spec.items() if name not in ("code", "environment", "secrets")}
+    local = inputs.model_copy(update={"spec": spec | {"workdir": "project"}, "task_queue": ""})
+    has_files = inputs.layers and client._connection.is_local  # noqa: SLF001
+    with _rebuild_job(client, task, local, {"function": None}) if has_files else nullcontext():
+        if not _debug_function(client, task, {"kwargs": {}} | inputs.spec):
+            return 1
+    print_stderr(f"{format_one_line(task.name)} has succeeded this time. The run has not changed.")
+    return 0
+
+
+def _debug_command(client: Client, task: TaskDetailView, inputs: TaskInputsView) -> int:
+    configure_logs("error")
+    spec = inputs.spec
+    steps = {".command-before.sh": spec.get("before"), ".command.sh": spec, ".command-after.sh": spec.get("after")}
+    scripts = {name: _format_script(step["argv"]) for name, step in steps.items() if step}
+    changes = {"argv": build_script_command(_SHELL_SCRIPT), "files": spec.get("files", {}) | scripts}
+    # Through a link, or in the project, an edit would reach the store or the user's own files.
+    isolated = inputs.model_copy(update={"spec": spec | {"workdir": "private", "input_mode": "copy"}})
+    with _rebuild_job(client, task, isolated, changes | {"before": None, "after": None}) as run_shell:
+        print_stderr(f"This directory has copies of the inputs of {format_one_line(task.name)}. `exit` deletes it.")
+        if spec.get("workdir") == "project":
+            print_stderr("The job itself works in the project, where it also sees files that it does not declare.")
+        print_stderr("\n".join(format_command_lines(read_command(client, task))))
+        print_stderr(f"To run it: {'; '.join(f'./{name}' for name in scripts)}")
+        return run_shell()
+
+
+def _format_script(argv: list[str]) -> str:
+    """Return a script without a `#!` line, which the user's shell runs itself, because an image may have no bash."""
+    options = "set -eu; (set -o pipefail) 2>/dev/null && set -o pipefail\n" if tuple(argv[:-1]) == STRICT_BASH else ""
+    return f"{options}{format_command(argv)}\n"
+
+
+@contextmanager
+def _rebuild_job(
+    client: Client, task: TaskDetailView, inputs: TaskInputsView, changes: Mapping[str, Any]
+) -> Iterator[Callable[[], int]]:
+    """Give a job its files, and yield a function that runs it on the terminal. See `JobExecutor.rebuild`."""
+    advice = "to debug it, run the workflow on your own machine or on an SSH target"
+    if (session := client._connection.local_session) is None:  # noqa: SLF001
+        raise InvalidRequestError(f"{task.name} ran on a shared server, whose workers offer no shell; {advice}")
+    settings = load_worker_settings(session, get_queue_target(inputs.task_queue))
+    run = client.get_status(task.run, max_tasks=0)
+    if not (provider := create_provider(settings)).supports_terminal:
+        raise InvalidRequestError(f"{task.name} ran on the target {settings.target}, which offers no shell; {advice}")
+    dispatch = Dispatch(
+        run=run.id, n=_FIRST_UNUSED_NUMBER + secrets.randbelow(_FIRST_UNUSED_NUMBER), attempt=task.attempt or 1,
+        task_name=task.name, workflow=run.workflow, task_kind=TaskKind.JOB, project=run.project, body=inputs.spec,
+    ).model_copy(update={"layers": [*map(Layer._make, inputs.layers)]})  # fmt: skip
+    assignment = AssignedAttempt(dispatch, provider.site, "", InstanceId(""), None, _print_log)
+
+    async def rebuild() -> Callable[[], int]:
+        target = await (await stack.enter_async_context(provider)).create_target()
+        executor = await stack.enter_async_context(open_executor(provider, target))
+        status = asyncio.create_task(_print_status(assignment))
+        try:
+            job = await stack.enter_async_context(executor.rebuild(assignment, changes))
+        except MissingContentError as error:
+            raise ConflictError(
+                f"{task.name} needs {error}, which was temporary or has been cleaned up; "
+                "run the workflow again with --force, and without `temporary` for that file"
+            ) from None
+        finally:
+            await cancel_and_wait(status)
+        if assignment.warning:
+            print_stderr(f"warning: {assignment.warning}")
+        return lambda: runner.run(provider.run_interactively(target, job))
+
+    # The loop does not run in between, because an async function of the user needs its own.
+    with asyncio.Runner() as runner:
+        stack = AsyncExitStack()
+        try:
+            yield runner.run(rebuild())
+        finally:
+            runner.run(stack.aclose())
+
+
+def _print_log(_stream: str, text: str, _missing_bytes: int = 0) -> None:
+    print_stderr(text.strip())
+
+
+async def _print_status(assignment: AssignedAttempt) -> None:
+    """Say what the staging of the inputs is waiting for, such as a transfer or a login, until cancelled."""
+    shown = ""
+    while True:
+        await asyncio.sleep(_STATUS_INTERVAL_S)
+        if assignment.progress and assignment.progress.message not in ("", shown):
+            print_stderr(shown := assignment.progress.message)
 
 
 def _debug_function(client: Client, task: TaskDetailView, spec: Mapping[str, Any]) -> bool:
@@ -104,8 +232,6 @@ def _import_task(name: str, *, is_own: bool) -> tuple[Path, TaskFunction[..., An
 def _call_and_examine(call: partial[Any]) -> bool:
     try:
         if inspect.iscoroutine(result := call()):
-            import asyncio
-
             asyncio.run(result)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - it is what the user wants to see
         sys.stderr.write(format_user_traceback(error))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener.runtime.gc_tuning import skip_collection_at_exit
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
@@ -23,7 +23,7 @@ from warrener_services.cli.commands.submit import (
     print_schedule_hint,
     print_submitted_run,
 )
-from warrener_services.cli.formatting.terminal import print_json, print_line
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 from warrener_services.cli.options import (
     BatchOptionsOption,
     CodeDirOption,
@@ -35,6 +35,8 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
+    from warrener.client.run_summary import RunSummary
+    from warrener.client.runner import FinishedRun
     from warrener.client.workflow_files import LoadedWorkflow
 
 _EPILOG = """
@@ -68,6 +70,9 @@ def run(
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show which tasks would run, and why.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Start a new run, and ignore cached results.")] = False,
+    publish_partial: Annotated[
+        bool, typer.Option("--publish-partial", help="If the run fails, publish the results that are finished.")
+    ] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the run's ID, and do not wait.")] = False,
     in_process: Annotated[
         bool, typer.Option("--in-process", help="Call a Python workflow and its tasks directly, for debugging.")
@@ -94,6 +99,8 @@ def run(
     """
     from warrener.client.embedded import is_target_remote, start_early
 
+    if publish_partial and (detach or in_process):
+        raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
     if in_process:
         if dry_run or detach or as_json or target or code_dir:
             raise InvalidRequestError(
@@ -136,7 +143,7 @@ def run(
         started = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
         print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
         return
-    raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet))
+    raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet, publish_partial=publish_partial))
 
 
 def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> int:
@@ -174,7 +181,9 @@ def _show_dry_run(workflow: LoadedWorkflow, profile: str | None, options: dict[s
         raise typer.Exit(1)
 
 
-def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool) -> int:
+def _run_to_end(
+    workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool, publish_partial: bool
+) -> int:
     """Run a workflow and return the exit code. Typer turns a `KeyboardInterrupt` into the exit code 130."""
     from warrener.client.runner import run_to_end
     from warrener_services.cli.formatting.live_view import display_progress, print_summary
@@ -185,14 +194,40 @@ def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: b
         display_progress("Ctrl-C stops the run; the same command resumes it", as_json=as_json, quiet=quiet) as show,
         run_to_end(workflow, on_progress=show, check=False, **options) as done,
     ):
+        summary, hint = _handle_partial_results(done, publish=publish_partial)
         return print_summary(
             done.client,
-            done.summary,
+            summary,
             as_json=as_json,
             state_dir=done.connection.state_dir,
-            retry_hint=_format_retry_hint(workflow, done.id),
+            retry_hint=hint + _format_retry_hint(workflow, done.id),
             ui_hint=done.ui_hint,
         )
+
+
+def _handle_partial_results(done: FinishedRun, *, publish: bool) -> tuple[RunSummary, str]:
+    """Publish the finished results of a failed run, or else suggest that. Return its summary and the suggestion."""
+    from warrener.core.task_kinds import PUBLISH_TASK_NAME
+
+    summary = done.summary
+    if summary.failure and any(task.name == PUBLISH_TASK_NAME and not task.attempt for task in summary.run.tasks):
+        import asyncio
+
+        from warrener_services.cli.partial_results import PartialResults
+
+        try:
+            results = PartialResults(done.client, summary)
+            if publish:
+                return asyncio.run(results.publish()), ""
+            if count := asyncio.run(results.count_new()):
+                return (
+                    summary,
+                    f"To publish {count:,} finished file{'s' * (count > 1)} anyway, add --publish-partial.\n",
+                )
+        except (WarrenerError, OSError) as error:
+            if publish:
+                print_stderr(f"warning: the finished results were not published: {error}")
+    return summary, ""
 
 
 def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.durations import format_elapsed
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
@@ -73,10 +74,11 @@ With --wait, Ctrl-C stops waiting but does not undo the cancellation.
 
 _WHY_EPILOG = """
 [bold]Examples[/bold]
-  warrener why k7f2/plot      # one task
+  warrener why results/P1.vcf     # what made it, and whether it is out of date
+  warrener why k7f2/plot          # one task
   warrener why last               # the latest run and its unfinished tasks
 
-The explanation says what is missing, which service to start, or when the wait will end.
+For a run or a task, the explanation says what is missing, which service to start, or when the wait will end.
 """
 
 
@@ -362,9 +364,36 @@ def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:
 
 
 @command(_WHY_EPILOG)
-def why(run: RunOrTaskArgument, task: TaskArgument = None, *, as_json: JsonOption = False) -> None:
-    """Explain why a run or task is waiting."""
-    name, task = split_run_and_task(run, task)
+def why(
+    run: Annotated[
+        str, typer.Argument(metavar="RUN[/TASK]|FILE", help="A run ID, a unique prefix of one, `last`, or a file.")
+    ],
+    task: TaskArgument = None,
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Explain a wait, or where a file comes from."""
+    problem = None
+    if task is not None or not os.path.isfile(run):  # noqa: PTH113 - it never raises
+        try:
+            _explain_wait(*split_run_and_task(run, task), as_json=as_json)
+        except (NotFoundError, ConflictError, InvalidRequestError) as error:  # `bam/A` could be a task or an output.
+            if task is not None:
+                raise
+            problem = error
+        else:
+            return
+    from warrener_services.cli.file_explanations import explain_file
+
+    with open_client() as client:
+        try:
+            found = explain_file(client, run)
+        except NotFoundError as error:
+            raise (error if problem is None or ("." in run and "[" not in run) else problem) from None
+    print_result(found, "\n".join(found.format_lines()), as_json=as_json)
+
+
+def _explain_wait(name: str, task: str | None, *, as_json: bool) -> None:
     with open_run_reader() as client:
         if task is not None:
             explained = client.explain_task(name, task)

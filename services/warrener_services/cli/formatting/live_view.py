@@ -263,6 +263,7 @@ def print_summary(
         ui_hint: Says how to see the run in a browser, if the link that was printed earlier stops working.
     """
     run, failure, directory = summary.run, summary.failure, _get_run_directory(client, summary.run, state_dir)
+    shown_path = _link_latest(client, run, directory.path)
     if as_json:
         failed = failure and {"run": failure.run, "task": failure.task.name, "log_tail": failure.log_tail}
         print_json(
@@ -289,7 +290,7 @@ def print_summary(
         print_line(f"Results: {_format_paths(summary.published, len(summary.published))}")
     if summary.leftovers:
         print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
-    _print_run_directory(run, directory)
+    _print_run_directory(run, directory.model_copy(update={"path": shown_path}))
     if ui_hint:
         print_line(ui_hint)
     if summary.has_succeeded:
@@ -383,6 +384,18 @@ def _get_run_directory(client: Client, run: RunDetailView, state_dir: Path | Non
             if directory.path and os.path.isdir(directory.path):  # noqa: PTH112
                 return directory
     return RunDirectoryView()
+
+
+def _link_latest(client: Client, run: RunDetailView, directory: str | None) -> str | None:
+    """Point a local server's `latest` to a run's directory if it is the newest run, and return the path to show."""
+    session = client._connection.local_session  # noqa: SLF001
+    if session and session.state_dir and client.get_status("last", max_tasks=0).id == run.id:
+        with suppress(OSError):
+            (link := session.state_dir / "latest").unlink(missing_ok=True)
+            if directory:
+                link.symlink_to(os.path.relpath(Path(directory).resolve(), link.parent.resolve()))
+                return str(link)
+    return directory
 
 
 def _shorten_path(path: Path) -> str:

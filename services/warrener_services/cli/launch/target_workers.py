@@ -26,6 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import structlog
@@ -82,6 +83,14 @@ def get_target_name(settings: Settings) -> str:
     config = settings.target_config and settings.target_config + settings.storage
     identity = [address, settings.batch_options + config, _get_project_id(settings)]
     return f"{label}-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:8]}"
+
+
+def read_target(state_dir: Path, name: str) -> dict[str, Any] | None:
+    """Return the stored settings of a target's workers, unless they are missing or damaged."""
+    try:
+        return dict(json.loads((state_dir / TARGETS_DIR / f"{name}.json").read_bytes()))
+    except (OSError, ValueError):
+        return None
 
 
 def _get_worker_name(settings: Settings) -> str:
@@ -389,10 +398,7 @@ class TargetWorkers:
         return self._settings.replace_target_settings(values)
 
     def _read(self, name: str) -> dict[str, Any] | None:
-        try:
-            return dict(json.loads((self._directory / f"{name}.json").read_bytes()))
-        except (OSError, ValueError):
-            return None
+        return read_target(self._settings.state, name)
 
     def _write(self, name: str, values: Mapping[str, Any]) -> None:
         self._directory.mkdir(exist_ok=True)

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from warrener.broker.factory import open_broker
 from warrener.client import state_directory as states
 from warrener.client.embedded import apply_target_flags, resolve_target_settings
-from warrener.client.local_server import find_state_dir
+from warrener.client.local_server import LocalServerSession, find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
@@ -39,6 +39,7 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.core.task_kinds import SERVICE_BY_KIND, TaskKind
+from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.users import is_api_token
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
@@ -57,7 +58,7 @@ from warrener.scheduling.placement.resources import MIB
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import keep_reserve
-from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name
+from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name, read_target
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
     from warrener.client.async_client import AsyncClient
@@ -193,6 +194,22 @@ def _stop_local_jobs(settings: Settings) -> None:
 
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
     asyncio.run(stop_all_jobs(get_site(settings).attempts_dir, partial(is_owned_by, worker)))
+
+
+def load_worker_settings(session: LocalServerSession, target: str | None = None) -> Settings:
+    """Return the settings with which a command does the work of a local server's workers, or of those of a target.
+
+    Raises:
+        InvalidRequestError: If the server has no such target.
+    """
+    assert session.state_dir is not None
+    os.environ.update(session.configuration.variables)
+    settings = _load_local_settings(None, session.state_dir)
+    if not target or target == LOCAL_TARGET:
+        return _get_local_settings(settings)
+    if (values := read_target(settings.state, target)) is None:
+        raise InvalidRequestError(f"{settings.state} has no settings of the target {target}; run the workflow again")
+    return settings.replace_target_settings(values)
 
 
 def _get_local_settings(settings: Settings, min_slots: int = 1) -> Settings:

@@ -1,0 +1,152 @@
+"""Explains where a file comes from, and whether it is out of date, for `warrener why FILE`.
+
+The checks are those of other commands. That of `rerun` compares what the tasks behind the file have read with the
+current files, and a dry run finds what an edit of the workflow, or a new item, would change.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from pydantic import BaseModel
+
+from warrener.api.run_files import FileOriginView
+from warrener.api.runs import RunView
+from warrener.client.run_summary import format_command_lines, read_command
+from warrener.client.sync_client import Client
+from warrener.core.errors import NotFoundError, WarrenerError
+from warrener.core.task_queues import LOCAL_TARGET
+from warrener.files.delivery import find_publisher
+from warrener_services.cli.input_parsing import read_workflow
+
+_RUN_DIRECTORY_PATTERN = re.compile(r"/runs/(?:[^/]+/)??([0-9a-z]{16})/(.+)")
+_MAX_SEARCHED_RUNS = 20
+_MAX_LISTED_INPUTS = 20
+
+
+class FileExplanation(BaseModel):
+    """The origin and the state of a file.
+
+    Attributes:
+        path: Its path among the files of `run`.
+        cached_from: The run that computed it, if that is another one.
+        command: The lines of the task's command.
+        inputs: See `FileOriginView`.
+        is_edited: Whether the file on the disk is missing, or differs from what the task wrote.
+        changes: Why it is out of date.
+        unchecked: Why it may be out of date in other ways.
+    """
+
+    path: str
+    run: str
+    workflow: str
+    task: str
+    cached_from: str | None
+    command: list[str]
+    inputs: dict[str, str | None]
+    is_edited: bool
+    changes: list[str] = []
+    unchecked: list[str] = []
+
+    def format_lines(self) -> Iterator[str]:
+        cached = f" (cached from run {self.cached_from})" if self.cached_from else ""
+        yield f"{self.path} was made by the task {self.task} in run {self.run} of {self.workflow}{cached}."
+        yield from format_command_lines(self.command)
+        yield "Inputs:" if self.inputs else "Inputs: none"
+        for path, task in islice(self.inputs.items(), _MAX_LISTED_INPUTS):
+            yield f"  {path} (from {task})" if task else f"  {path}"
+        if len(self.inputs) > _MAX_LISTED_INPUTS:
+            yield f"  … and {len(self.inputs) - _MAX_LISTED_INPUTS:,} more; --json lists all"
+        if self.is_edited:
+            yield "It has been edited or deleted since."
+        yield from (f"It is out of date: {change}." for change in self.changes)
+        yield from (f"Not checked: {reason}." for reason in self.unchecked)
+        if not (self.is_edited or self.changes):
+            yield "No other change was found." if self.unchecked else "It is up to date."
+
+
+def explain_file(client: Client, name: str) -> FileExplanation:
+    """Explain a published file, a file in a run directory, or else the newest output with this path.
+
+    Raises:
+        NotFoundError: If no task is known to have written it.
+    """
+    file = Path(os.path.abspath(name))  # noqa: PTH100 - a published link must not be followed
+    in_view = _RUN_DIRECTORY_PATTERN.search(os.path.realpath(file))
+    place = find_publisher(file, {*file.parents, Path.cwd(), *Path.cwd().parents}) or (in_view and in_view.groups())
+    run: RunView
+    if place:
+        run, path = client.get_status(place[0], max_tasks=0), place[1]
+        origin = client.get_file_origin(run.id, path)
+    elif newest := _find_newest(client, path := os.path.normpath(name)):
+        run, origin = newest
+    else:
+        raise NotFoundError(
+            f"{name} is not a published file, or an output of one of the last {_MAX_SEARCHED_RUNS} runs"
+        )
+    task = client.get_task(run.id, origin.task)
+    found = FileExplanation(
+        path=path, run=run.id, workflow=run.workflow, task=task.name, cached_from=task.cached_from,
+        command=read_command(client, task), inputs=origin.inputs,
+        is_edited=bool(place or file.exists()) and _hash_file(file) != origin.digest,
+    )  # fmt: skip
+    try:
+        if changes := client.check_inputs(run.id, origin.lineage):
+            found.changes.append(changes)
+        elif place and (newest := _find_newest(client, path, run.workflow)) and newest[1].digest != origin.digest:
+            found.changes.append(f"the later run {newest[0].id} has made another version")
+        else:
+            _check_workflow(client, run, found)
+    except WarrenerError as error:
+        found.unchecked.append(str(error))
+    return found
+
+
+def _find_newest(client: Client, path: str, workflow: str | None = None) -> tuple[RunView, FileOriginView] | None:
+    for run in client.list_runs(workflow=workflow, limit=_MAX_SEARCHED_RUNS).runs:
+        with suppress(NotFoundError):
+            return run, client.get_file_origin(run.id, path)
+    return None
+
+
+def _hash_file(path: Path) -> str | None:
+    with suppress(OSError), path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+    return None
+
+
+def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> None:
+    """Add what a dry run of the workflow's current YAML file says about the task, with the parameters of its run."""
+    stored = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
+    definition, is_own = stored.definition or {}, client._connection.is_local  # noqa: SLF001
+    header = re.compile(rf"""^workflow: *["']?{re.escape(run.workflow)}["']?\s""", re.MULTILINE)
+    candidates = Path(definition["directory"]).glob("*.y*ml") if is_own and definition.get("directory") else ()
+    files = [path for path in candidates if path.is_file() and header.search(path.read_text(errors="replace"))]
+    if len(files) != 1 or run.parent:
+        found.unchecked.append("edits to the workflow itself, which `warrener run --dry-run` shows")
+        return
+    pairs = [f"{param.name}={param.value}" for param in stored.params if param.value is not None]
+    workflow = read_workflow(str(files[0]), None, definition.get("values_for"), pairs, None, is_remote=bool(run.target))
+    current = client.upload_workflow(workflow, project=run.project)
+    options: dict[str, Any] = {
+        "project": run.project,
+        "target": run.target or LOCAL_TARGET,
+        "logical_time": run.logical_time,
+    }
+    tasks = {task.name: task for task in client.dry_run(current, workflow.params, **options).tasks}
+    if (task := tasks.get(found.task) or tasks.get(found.task.partition("[")[0])) is None:
+        found.unchecked.append(f"edits to {files[0].name}, which no longer has the task {found.task}")
+    elif task.action != "cached":
+        while task.depends_on in tasks:
+            task = tasks.pop(task.depends_on)
+        if task.action == "unknown":
+            found.unchecked.append(f"whether {task.name} would run again ({task.reason})")
+        else:
+            found.changes.append(f"a new run would {task.action} {task.name} ({task.reason})")
