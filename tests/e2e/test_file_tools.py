@@ -151,3 +151,27 @@ def test_why_follows_only_the_tasks_behind_a_file(terminal: Terminal) -> None:
         get_verdict("results/vcf/A.vcf") == "It is out of date: a new run would run align[A] (the command changed).\n"
     )
     assert "is not a published file" in terminal.run("why", "data/A.txt").stderr
+
+
+@pytest.mark.slow
+def test_item_that_gathers_by_key_is_debugged_and_explained_with_its_own_inputs(terminal: Terminal) -> None:
+    workflow = """\
+workflow: lanes
+publish: [bam/]
+tasks:
+  align:
+    for_each: {table: lanes.csv}
+    outputs: lanes/{{ sample }}_{{ lane }}
+    shell: test {{ lane }} != bad; echo {{ lane }} > {{ outputs }}
+  merge:
+    inputs: lanes/{{ sample }}_{{ lane }}
+    outputs: bam/{{ sample }}
+    shell: cat {{ inputs }} > {{ outputs }}
+"""
+    write(terminal, {"w.yaml": workflow, "lanes.csv": (table := "sample,lane\nA,1\nA,bad\nB,2\nB,3\n")})
+    shown = terminal.run("run", "w.yaml", "--publish-partial")
+    assert read(terminal, "results") == {"bam/B": "2\n3\n"}, shown
+    assert terminal.run("debug", "last", "merge[B]", typed="echo */*").stdout == "lanes/B_2 lanes/B_3\n"
+    write(terminal, {"lanes.csv": f"{table}B,4\n"})
+    explained = terminal.check_output("why", "results/bam/B")
+    assert "  lanes/B_3 (from align[B,3])\nIt is out of date: a new run would run " in explained

@@ -287,11 +287,13 @@ tasks:
 """)
     with pytest.raises(TaskFailedError) as raised, run_to_end(workflow):
         pass
-    headline, cause, *tail, command = str(raised.value).splitlines()
+    headline, cause, *tail, script, command, debug = str(raised.value).splitlines()
     assert headline.endswith("1 ran, 0 cached, 2 failed, 1 not started.")
     assert cause == "Task outer/each[bad] failed: the command ended with exit code 1"
     assert tail == [f"  | {line}" for line in (*range(32, 51), "the reason")]
     assert re.fullmatch(r"Full log: warrener logs \w+ 'each\[bad\]'", command)
+    assert script == r"Command: seq 50; printf '\033[2Jthe reason'; test 'bad' = ok"
+    assert debug == command.replace("Full log: warrener logs", "To debug it: warrener debug")
 
 
 def test_output_is_capped_with_pointers_to_logs(client: Client, project: Project) -> None:

@@ -14,7 +14,6 @@ EXCEPTIONS = {
     "warrener.client.direct_calls": "A direct call of a workflow imports it by name.",
     "warrener.client.executor_runs": "`warrener.Executor` imports it by name.",
     "warrener.client.driven_runs": "`warrener.Executor` uses it too, through a module that it imports by name.",
-    "warrener.targets.container_runner": "The runner imports it as a top-level module.",
     "warrener.db.migrations.env": "Alembic loads it.",
     "warrener.db.backup": "Only the `db` package knows the database products.",
     "warrener.db.inspection": "Only the `db` package knows the database products.",

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cache
 from graphlib import TopologicalSorter
 from typing import TYPE_CHECKING, NamedTuple
 
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 from warrener.messages.files import Layer, parse_task_files
 from warrener.scheduling.joins import ON_EACH, ON_FINISHED, EdgeCondition
-from warrener.workflows.planning.map_items import list_links
+from warrener.workflows.planning.map_items import MapItem, list_links, parse_item_chunk
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
@@ -105,14 +106,17 @@ def list_run_layers(tx: Transaction, run: RunId, reader: TaskRow | None = None) 
     graph = DependencyGraph.from_rows(rows, tx.tasks.list_top_level_needs(run))
     # A map that is rerun keeps the rows of its earlier items.
     started = {row.n for row in rows if row.state is not TaskState.WAITING}
-    items = {m.n: range(m.first, m.first + m.size) for m in tx.maps.list_with_items(run) if m.n in started}
+    maps = [m for m in tx.maps.list_with_items(run) if m.n in started]
+    items: dict[int, Collection[int]] = {m.n: range(m.first, m.first + m.size) for m in maps}
     is_direct = dict.fromkeys(graph.positions, False)
     if reader is not None:
         upstream = graph.list_upstream(reader.n if reader.parent is None else reader.parent)
         is_direct = {task.n: task.is_direct for task in upstream}
-        if reader.parent in items:
-            index = reader.n - items[reader.parent].start
-            items |= {n: items[n][index : index + 1] for n, is_whole, _ in upstream if n in items and not is_whole}
+        first = {m.n: m.first for m in maps}
+        if reader.parent in first:
+            needed = _list_upstream_items(tx, graph, TaskRef(run, reader.parent), reader.n - first[reader.parent])
+            linked = (task.n for task in upstream if task.n in first and not task.is_whole)
+            items |= {n: {first[n] + index for index in needed.get(n, ())} for n in linked}
     current = ((n if of is None else of, n, text) for n, of, text in found if of is None or n in items.get(of, ()))
     ordered = sorted(
         (graph.positions[task], n, text, is_direct[task]) for task, n, text in current if task in is_direct
@@ -120,3 +124,14 @@ def list_run_layers(tx: Transaction, run: RunId, reader: TaskRow | None = None) 
     return [
         Layer(n, manifest, direct) for _, n, text, direct in ordered if (manifest := parse_task_files(text).outputs)
     ]
+
+
+def _list_upstream_items(tx: Transaction, graph: DependencyGraph, task: TaskRef, index: int) -> dict[int, list[int]]:
+    @cache
+    def load_items(n: int) -> list[MapItem]:
+        return [item for chunk in tx.maps.list_chunks(TaskRef(task.run, n)) for item in parse_item_chunk(chunk.items)]
+
+    def get_needs(n: int, position: int) -> Sequence[Sequence[int]]:
+        return items[position].needs if position < len(items := load_items(n)) else ()
+
+    return graph.list_upstream_items(task.n, index, get_needs)
