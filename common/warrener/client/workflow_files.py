@@ -23,6 +23,8 @@ PYTHON_SUFFIX = ".py"
 
 ParamsReader = Callable[[Mapping[str, ParamSpec]], Mapping[str, Json]]
 """Returns the parameter values of a run, given the parameters that the workflow declares."""
+Selector = Callable[[WorkflowDefinition, Mapping[str, Json]], WorkflowDefinition]
+"""Returns the part of a workflow that is to be run with some parameters."""
 DefinitionCheck = Callable[[WorkflowDefinition], Iterable[ValidationProblem]]
 
 
@@ -50,6 +52,7 @@ def load_workflow_file(
     overrides: Mapping[str, Json] | None = None,
     code: Upload | None = None,
     is_remote: bool = False,
+    select: Selector | None = None,
 ) -> LoadedWorkflow:
     """Load and validate one workflow from a file.
 
@@ -62,6 +65,7 @@ def load_workflow_file(
         overrides: Values that replace top-level fields of the workflow.
         code: The upload that `overrides` refers to, whose files can be inputs.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
+        select: Reduces a YAML workflow for a run, before its inputs are checked.
 
     Raises:
         InvalidWorkflowError: If the file cannot be read, or the workflow is missing or invalid.
@@ -75,17 +79,20 @@ def load_workflow_file(
                 workflow, read_params=read_params, check=check, overrides=overrides, is_remote=is_remote
             )
     params: dict[str, Json] = {}
+    selected: WorkflowDefinition | None = None
 
     def check_run(definition: WorkflowDefinition) -> list[ValidationProblem]:
+        nonlocal selected
         if read_params is None or name not in (None, definition.name):
             return list(check(definition))
         params.update(read_params(definition.params))
-        return [*check(definition), *check_inputs(definition, params, code.paths if code else (), is_remote=is_remote)]
+        selected = definition if select is None else select(definition, params)
+        return [*check(definition), *check_inputs(selected, params, code.paths if code else (), is_remote=is_remote)]
 
     definition = load_workflow(path, check=check_run, overrides=overrides)
     if name not in (None, definition.name):
         raise InvalidWorkflowError([f"{path}: there is no workflow {name!r}; the file defines {definition.name}"])
-    return LoadedWorkflow(definition, None, path.absolute().parent, params)
+    return LoadedWorkflow(selected or definition, None, path.absolute().parent, params)
 
 
 def check_inputs(

@@ -246,10 +246,10 @@ def _describe_directory_use(task: TaskPlan) -> str:
 
 def _iter_runs(
     definition: WorkflowDefinition, params: Mapping[str, Json] | None, *, is_exhaustive: bool = False
-) -> Iterator[_KnownRun]:
+) -> Iterator[KnownRun]:
     """Yield a run, and the runs of sub-workflows that it is known to start, or with `is_exhaustive`, may start."""
     limit = sys.maxsize if is_exhaustive else _MAX_SUB_WORKFLOW_CALLS
-    pending, seen = [_KnownRun(definition, params, (), is_preceded=False)], set[str]()
+    pending, seen = [KnownRun(definition, params, (), is_preceded=False)], set[str]()
     while pending:
         yield (run := pending.pop())
         for task in (task for task in run.templates if task.kind is TaskKind.WORKFLOW):
@@ -260,14 +260,18 @@ def _iter_runs(
                 if (key := dump_json([name, known, is_preceded])) not in seen and len(seen) < limit:
                     seen.add(key)
                     child = definition.children[name]
-                    pending.append(_KnownRun(child, known, ("workflows", name), is_preceded=is_preceded))
+                    pending.append(KnownRun(child, known, ("workflows", name), is_preceded=is_preceded))
 
 
-class _KnownRun:
+class KnownRun:
     """What is known about the tasks of a run at submission.
 
     Attributes:
         templates: The tasks, with their templates not rendered.
+        planned: The tasks of the run's plan, or the `templates` if it cannot be planned.
+        known: The values of `params` and `run`, if it can.
+        incomplete: The tasks that may get items for which none of their `items` stands.
+        listings: The matches of the globs, and the texts of the tables.
         preceded: The numbers of the tasks before which a file may appear that no task declares.
         optional: The numbers of the tasks that a condition may skip.
         items: The items of the maps, and of the tasks that gather. A value that is not known yet is `UNKNOWN`.
@@ -278,8 +282,8 @@ class _KnownRun:
     ) -> None:
         self._definition, self._prefix = definition, prefix
         self.templates = definition.task_templates
-        self._planned: Sequence[TaskPlan] = self.templates
-        self._known: dict[str, Json] | None = None
+        self.planned: Sequence[TaskPlan] = self.templates
+        self.known: dict[str, Json] | None = None
         self._planning_problems: list[ValidationProblem] = []
         with suppress(InvalidWorkflowError):  # Invalid parameters are reported at submission.
             if params is not None and (
@@ -289,10 +293,11 @@ class _KnownRun:
                 plan = definition.plan(
                     params, run=RunAttributes(id="0" * 16, owner=""), problems=self._planning_problems
                 )
-                self._planned, self._known = plan.tasks, {"params": plan.params, "run": {}}
-        self._parser = PathParser(self._known)
+                self.planned, self.known = plan.tasks, {"params": plan.params, "run": {}}
+        self._parser = PathParser(self.known)
         self.items: dict[int, list[MapItem]] = {}
-        self._partial: set[int] = set()
+        self._partial, self.incomplete = set[int](), set[int]()
+        self.listings: list[Json] = []
         self._item_problems: list[ValidationProblem] = []
         self.preceded, self.optional = set[int](), set[int]()
         self._follow_dependencies(is_preceded=is_preceded)
@@ -304,17 +309,17 @@ class _KnownRun:
     def _follow_dependencies(self, *, is_preceded: bool) -> None:
         raw = self._definition.definition
         creators: set[int] = set()
-        for n in TopologicalSorter({task.n: task.needs for task in self._planned}).static_order():
-            task, written = self._planned[n], raw["tasks"].get(self._planned[n].name, {})
+        for n in TopologicalSorter({task.n: task.needs for task in self.planned}).static_order():
+            task, written = self.planned[n], raw["tasks"].get(self.planned[n].name, {})
             is_waiting = "awaits" in written or raw.get("awaits") or task.policy.approve or task.policy.delay_s
             if is_preceded or is_waiting or task.policy.is_finally or not creators.isdisjoint(task.needs):
                 self.preceded.add(n)
             if n in self.preceded or may_create_any_file(self.templates[n]):
                 creators.add(n)
-            has_condition = "when" in written if self._known is None else _has_open_condition(task)
+            has_condition = "when" in written if self.known is None else _has_open_condition(task)
             if has_condition or task.kind is TaskKind.SWITCH or not self.optional.isdisjoint(task.needs):
                 self.optional.add(n)
-            if self._known is not None and task.is_unresolved and get_item_fields(task.spec):
+            if self.known is not None and task.is_unresolved and get_item_fields(task.spec):
                 self._build_items(task)
 
     def _build_items(self, task: TaskPlan) -> None:
@@ -327,8 +332,12 @@ class _KnownRun:
         self.items[task.n] = [MapItem("", {})]
         try:
             listed, is_complete = self._list_source(task)
+            self.listings += [listed] if "source" in fields else []
             if not is_complete or any(link.splits or link.n in self._partial for link in links):
                 self._partial.add(task.n)
+            may_grow = not is_complete and ("table" not in fields or task.n in self.preceded)
+            if may_grow or any(link.n in self.incomplete for link in links):
+                self.incomplete.add(task.n)
             builder = build_items(task.spec, {}, linked, listed=listed, is_partial=task.n in self._partial)
             self.items[task.n] = finish(builder)
         except (TemplateError, InvalidItemsError) as error:
@@ -373,16 +382,16 @@ class _KnownRun:
         return [*found, {}] if not found or n in self._partial else found
 
     def _get_source(self, n: int) -> ItemSourceSpec | None:
-        task = self._planned[n]
+        task = self.planned[n]
         with suppress(TemplateError):
-            if self._known is not None and task.is_unresolved and "source" in get_item_fields(task.spec):
-                return build_listing(task.spec, self._known).source
+            if self.known is not None and task.is_unresolved and "source" in get_item_fields(task.spec):
+                return build_listing(task.spec, self.known).source
         return None
 
     def render(self, task: TaskPlan, item: Mapping[str, Json]) -> dict[str, Json]:
         """Return the spec of a task as far as it can be rendered, or else unrendered."""
         problems: list[ValidationProblem] = []
-        context = {"params": {}, "run": {}, **(self._known or {}), "attempt": 1, **item}
+        context = {"params": {}, "run": {}, **(self.known or {}), "attempt": 1, **item}
         spec = render_spec(
             task.kind, task.spec, context, (), problems, eval_budget=TemplateCostBudget(), keep_deferred=True
         )
@@ -428,7 +437,7 @@ class _KnownRun:
         outputs = [
             (task.n, pattern)
             for task in self.templates
-            for text in _list_outputs(task)
+            for text in list_outputs(task)
             for pattern in self._parser.parse(text, None)
         ]
         index, writers = PathIndex(pattern for _, pattern in outputs), dict[object, set[int]]()
@@ -461,9 +470,9 @@ class _KnownRun:
         """Return a task that writes a path at any time relative to this one. A cell alone creates no dependency."""
         for writer in self._known_outputs.find(name):
             if not any(
-                a in find_downstream({b}, lambda m: self._planned[m].needs) for a, b in ((writer, n), (n, writer))
+                a in find_downstream({b}, lambda m: self.planned[m].needs) for a, b in ((writer, n), (n, writer))
             ):
-                return self._planned[writer].name
+                return self.planned[writer].name
         return None
 
     @cached_property
@@ -471,7 +480,7 @@ class _KnownRun:
         index = OutputIndex()
         for task in self.templates:
             paths = [
-                path for text in _list_outputs(task) for path in self._parser.parse(text, None) if isinstance(path, str)
+                path for text in list_outputs(task) for path in self._parser.parse(text, None) if isinstance(path, str)
             ]
             index.add(
                 task.n, [*paths, *(p for item in self.items.get(task.n, ()) for p in item.outputs if "*" not in p)]
@@ -495,7 +504,7 @@ class _KnownRun:
             if text in task.spec.get("produced", ()):
                 continue
             if list_variables(text):
-                path, items = ItemPath(text, self._known or {}), self.items.get(task.n, ())
+                path, items = ItemPath(text, self.known or {}), self.items.get(task.n, ())
                 found = [
                     one
                     for item in items
@@ -537,7 +546,8 @@ def may_create_any_file(task: TaskPlan) -> bool:
     return task.kind in (TaskKind.CALL, TaskKind.WORKFLOW)
 
 
-def _list_outputs(task: TaskPlan) -> Sequence[str]:
+def list_outputs(task: TaskPlan) -> Sequence[str]:
+    """Return the paths that a task declares to write, with their templates not rendered."""
     if task.kind is TaskKind.STAGE:
         destinations = (item["to"] for item in task.spec.get("items", ()) if isinstance(item, dict))
         return [to for to in destinations if not has_scheme(to)]

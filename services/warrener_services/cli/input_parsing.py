@@ -11,7 +11,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.endpoints.uploads import SubmissionCodeAndValues, prepare_attachments
-from warrener.client.workflow_files import LoadedWorkflow, check_inputs, load_workflow_file, split_workflow_name
+from warrener.client.workflow_files import (
+    LoadedWorkflow,
+    Selector,
+    check_inputs,
+    load_workflow_file,
+    split_workflow_name,
+)
 from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.json_utils import Json
@@ -51,6 +57,7 @@ def read_workflow(
     is_sweep: bool = False,
     is_remote: bool = False,
     checks_inputs: bool = True,
+    select: Selector | None = None,
 ) -> LoadedWorkflow:
     """Load the workflow for a run, with its code and parameters. This needs no server.
 
@@ -63,6 +70,7 @@ def read_workflow(
         is_sweep: Whether the workflow is for several runs, which will set further parameters.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
         checks_inputs: Whether the inputs of a sweep must exist. Those of a linked run may be in the earlier upload.
+        select: Reduces the workflow of a YAML file to what the run needs.
     """
     read = partial(read_params, pairs=pairs, file=params_file)
     with prepare_attachments(code_dir, env) as attachments:
@@ -83,6 +91,7 @@ def read_workflow(
             overrides=attachments.workflow_fields,
             code=attachments.package,
             is_remote=is_remote,
+            select=select,
         )
     if is_sweep:
         workflow = replace(workflow, params=read(workflow.definition.params))

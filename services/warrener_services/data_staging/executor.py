@@ -226,7 +226,10 @@ class StageExecutor:
             return page.model_dump()
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
-            return await self._publish(spec, await load_upstream(), run, assignment)
+            upstream = await load_upstream()
+            for path in (path for path in spec.publish.files if spec.is_requested and not upstream.select(path)):
+                raise TaskFailedError(FailureCause.REJECTED, f"no task has written {path}, which was requested")
+            return await self._publish(spec, upstream, run, assignment)
         items = spec.items
         upstream = FileView() if all(has_scheme(item.source) for item in items) else await load_upstream()
         copies = [await self._plan_copy(item, spec, upstream, run) for item in items]

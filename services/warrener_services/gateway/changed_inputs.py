@@ -11,6 +11,7 @@ import json
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -88,6 +89,9 @@ async def find_changed_inputs(
         for check, answer in zip(group, answers, strict=True):
             if answer.problem:
                 raise _build_error(run, check, answer.problem)
+            if answer.change and "source" in check.query.job and await gateway.read(partial(_is_selection, root)):
+                advice = "ask for the files again with `warrener run`"
+                raise ConflictError(f"{answer.change}, so the files of run {run.id} may need other items now; {advice}")
             if answer.change:
                 changes[answer.change].append(check)
     named = [
@@ -140,6 +144,10 @@ def _build_error(run: RunRow, check: _Check, problem: str) -> ConflictError:
         f"cannot check whether the inputs of {check.name} in run {run.id} have changed: {problem}. Correct that, "
         "start over with `warrener run --force`, or rerun single tasks without this check with `warrener rerun --only`"
     )
+
+
+def _is_selection(run: RunRow, tx: Transaction) -> bool:
+    return bool(json.loads(tx.runs.get_definition(run.digest) or "{}").get("selection", {}).get("items"))
 
 
 def _get_root(tx: Transaction, run: RunRow) -> RunRow:

@@ -45,11 +45,17 @@ log = structlog.get_logger(__name__)
 def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
     """Return the unfinished runs, each workflow's latest and latest successful runs, and the runs that those need.
 
-    A rerun makes an old run the one that has finished last, so both the start and the end count.
+    A rerun makes an old run the one that has finished last, so both the start and the end count. A run for some
+    requested files replaces no other run, and is kept until the whole workflow has succeeded after it.
     """
     by_id, kept = {run.id: run for run in runs}, {run.id for run in runs if run.is_active}
-    finished = [run for run in runs if run.parent is None and run.finished_at is not None]
-    for candidates in (finished, [run for run in finished if run.state == RunState.SUCCEEDED]):
+    finished = [run for run in runs if run.parent is None and run.finished_at is not None and not run.is_selection]
+    succeeded = [run for run in finished if run.state == RunState.SUCCEEDED]
+    latest = {run.workflow: run.accepted_at for run in sorted(succeeded, key=attrgetter("accepted_at"))}
+    kept.update(
+        run.id for run in runs if run.is_selection and run.accepted_at >= latest.get(run.workflow, run.accepted_at)
+    )
+    for candidates in (finished, succeeded):
         for time in ("accepted_at", "finished_at"):
             kept.update({run.workflow: run.id for run in sorted(candidates, key=attrgetter(time))}.values())
 

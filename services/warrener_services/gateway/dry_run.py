@@ -588,7 +588,7 @@ class _RunPredictor:
     ) -> _Prediction:  # fmt: skip
         """Return the prediction for a cached task. If that depends on its key, `_finish` fills it in."""
         dry_run, cache = self._dry_run, spec["data"]["cache"]
-        if dry_run.root.force:
+        if dry_run.root.force or "is_forced" in spec:
             return _Prediction(name, "run", FORCED_REASON)
         if cache["scope"] == "task" and not self._has_results:  # No file needs to be read.
             task_id, own = (

@@ -15,7 +15,7 @@ from warrener.db.tables import IS_IN_FLIGHT, deployed, runs, tasks, workflows
 
 
 class RunSummary(NamedTuple):
-    """The fields of a `RunRow` that decide whether its files are kept, and the `package` of its definition."""
+    """The fields of a `RunRow` that decide whether its files are kept, and those of its definition."""
 
     id: RunId
     workflow: str
@@ -27,6 +27,7 @@ class RunSummary(NamedTuple):
     finished_at: datetime | None
     package: str | None
     has_pending_command: bool
+    is_selection: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -41,7 +42,9 @@ class FileReferenceQueries(BaseQueries):
         return [*self._connection.scalars(select(runs.c.project).distinct())]
 
     def list_runs(self, project: str) -> list[RunSummary]:
-        query = select(*runs.c[RunSummary._fields[:-2]], workflows.c.package, has_pending_command())
+        query = select(
+            *runs.c[RunSummary._fields[:-3]], workflows.c.package, has_pending_command(), workflows.c.is_selection
+        )
         query = query.outerjoin_from(runs, workflows, workflows.c.digest == runs.c.digest)
         return self._fetch_all(RunSummary, query.where(runs.c.project == project))
 

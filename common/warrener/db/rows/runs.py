@@ -206,6 +206,8 @@ class WorkflowDefinitionRow:
     """The digest of the manifest of the workflow's uploaded files."""
     plan: str | None = None
     """The result of parsing the definition. See `warrener.workflows.planning.stored_plan`."""
+    is_selection: bool = False
+    """Whether it is only the part of a workflow that some requested files need."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -817,6 +817,8 @@ def _parse_task(
     repeat = None if task.repeat is None else task.repeat.to_dict()
     data = split_map_data(task.data, () if task.for_each is None else task.item_rule.names, followed)
     data |= {"gather": gather} if gather else {}
+    if graph.workflow.selection and task.name in graph.workflow.selection.forced and "cache" in task.data:
+        data["is_forced"] = True
     return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, repeat, data)
 
 
@@ -860,6 +862,8 @@ def _parse_for_each(n: int, graph: _DeclaredGraph) -> ParsedForEach | None:
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally)
         stored["source"] = ItemSourceSpec(**source, in_run=in_run).to_payload()
     stored |= _build_item_fields(n, graph)
+    if graph.workflow.selection and (selection := graph.workflow.selection.items.get(task.name)):
+        stored["selection"] = selection.model_dump()
     condition = NO_REFERENCES if task.when is None else compile_expression(task.when).references
     is_when_per_item = (
         any(need.condition == ON_EACH for need in task.needs)

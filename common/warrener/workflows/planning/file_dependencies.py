@@ -656,7 +656,7 @@ class _EdgeBuilder:
             if text not in writer.spec.get("temporary", ()):
                 continue
             found.add(match.written.n)
-            if task.name == PUBLISH_TASK_NAME and match.overlap > Overlap.POSSIBLE:
+            if task.name == PUBLISH_TASK_NAME and match.overlap > Overlap.POSSIBLE and "is_requested" not in task.spec:
                 message = f"{text[:200]} is published, so it cannot be temporary; remove it from temporary or publish"
                 self._problems.append(ValidationProblem((*writer.spec_path, "temporary"), message))
             elif match.read.is_listing and task.for_each and task.for_each.files and self._is_produced(match):

@@ -31,7 +31,7 @@ from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.files.manifest import is_inner_path, iter_parents
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
-from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, OutputIndex
+from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
     InputFile,
@@ -191,6 +191,7 @@ class _ItemBuilder:
         self._sources: dict[str, _Source] = {}
         self._own_columns: set[str] = set()
         self._edges, self._has_unknown_items = 0, False
+        self._selector = ItemSelector(**self._fields["selection"]) if "selection" in self._fields else None
 
     def build(self, linked: Sequence[LinkedItems | None], listed: Iterable[Json] | None) -> Steps[list[MapItem]]:
         for position, upstream in enumerate(linked):
@@ -208,7 +209,10 @@ class _ItemBuilder:
             groups = yield from self._regroup(groups)
         items = []
         for group in groups:
-            items.append(self._complete(group))
+            variables = group.item.variables
+            outputs = (name for path in self._outputs for name in path.render(variables))
+            if self._selector is None or self._selector.matches(variables, outputs):
+                items.append(self._complete(group))
             yield
         yield from self._check_outputs(items)
         return (yield from self._name_items(items)) if items and not items[0].key else items
@@ -253,6 +257,8 @@ class _ItemBuilder:
         for item in max(lists, key=len, default=()):
             writers = tuple((n, indexes[n][item.key]) for n in followed if item.key in indexes[n])
             same = [self._upstream[n][index] for n, index in writers]
+            if len(same) < len(followed) and self._selector:
+                continue
             if len(same) < len(followed) or any(
                 one.variables.get(name, value) != value for one in same[1:] for name, value in item.variables.items()
             ):
@@ -351,7 +357,7 @@ class _ItemBuilder:
     def _join(self, rows: Sequence[tuple[int, _Row]], source: _Source, on: set[str]) -> Steps[list[tuple[int, _Row]]]:
         joined = []
         for n, row in rows:
-            for other in self._find_rows(source, [row], on, is_required=not self._is_skipped(row)):
+            for other in self._find_rows(source, [row], on, is_required=not (self._selector or self._is_skipped(row))):
                 origin = ", ".join(filter(None, (row.origin, other.origin)))
                 variables, is_skipped = {**other.variables, **row.variables}, row.is_skipped or other.is_skipped
                 joined.append((n, _Row(variables, origin, is_skipped, row.writers + other.writers)))

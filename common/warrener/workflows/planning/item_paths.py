@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -131,3 +131,21 @@ class OutputIndex:
     @cached_property
     def _min_depth(self) -> int:
         return min((path.count("/") for path in self._paths), default=0)
+
+
+class ItemSelector:
+    """Tests items against the fields of an `ItemSelection`."""
+
+    def __init__(self, values: Sequence[Mapping[str, Json]], paths: Iterable[str]) -> None:
+        self._values, self._paths = values, OutputIndex()
+        self._paths.add(0, paths)
+
+    def iter_values(self, variables: Mapping[str, Json]) -> Iterator[Mapping[str, Json]]:
+        """Yield the `values` that the variables of an item do not contradict."""
+        for values in self._values:
+            if all(str(variables.get(name, UNKNOWN)) in (str(value), UNKNOWN) for name, value in values.items()):
+                yield values
+
+    def matches(self, variables: Mapping[str, Json] | None, outputs: Iterable[str]) -> bool:
+        """Return whether an item is selected by its outputs, or by its variables if they are given."""
+        return any(map(self._paths.find, outputs)) or (variables is not None and any(self.iter_values(variables)))

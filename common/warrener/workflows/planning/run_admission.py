@@ -188,6 +188,7 @@ def build_definition_row(definition: WorkflowDefinition, now: datetime) -> Workf
         now,
         package_digest,
         definition.stored_plan,
+        "selection" in definition.definition,
     )
 
 

@@ -58,6 +58,7 @@ _WORKFLOW_FIELDS: FieldTree = {
     "tasks": _EXEMPT,
     "workflows": _EXEMPT,
     "directory": _EXEMPT,
+    "selection": _EXEMPT,
     "publish": _RENDERED,
     "awaits": _AWAITS_FIELDS,
     "defaults": _mark_rendered("limits", *SOFTWARE_FIELDS),

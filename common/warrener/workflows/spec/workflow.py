@@ -118,6 +118,24 @@ class RunConcurrencySpec(SpecModel):
     """What happens to a new run when the maximum is reached."""
 
 
+class ItemSelection(SpecModel):
+    """Selects the items of a map that have all values of an entry of `values`, or that write one of `paths`."""
+
+    values: list[dict[str, Any]]
+    paths: list[str]
+
+
+class FileSelection(SpecModel):
+    """What is run of a workflow when only some files were requested; see `requested_files.py`."""
+
+    items: dict[str, ItemSelection] = Field(default={})
+    """The maps that run only some of their items."""
+    forced: tuple[str, ...] = ()
+    """The tasks that run even if they are cached."""
+    digest: DigestText
+    """Identifies the tables and globs that this was derived from, so that a change of those starts a new run."""
+
+
 class UploadSpec(SpecModel):
     """The files that have been uploaded with a workflow."""
 
@@ -166,7 +184,9 @@ class WorkflowFieldsSpec(SpecModel):
     source_paths: SkipJsonSchema[tuple[str, ...]] = Field(default=(), max_length=MAX_SOURCE_PATHS)
     """The paths in the directory that the jobs are known to read. The client sets this field."""
     embedded_files: SkipJsonSchema[dict[str, str]] = Field(default={}, max_length=10_000)
-    """The digests of the embedded lists of items and packages, by their paths. The client sets this field."""
+    """The digests of the embedded lists of packages, by their paths. The client sets this field."""
+    selection: SkipJsonSchema[FileSelection | None] = None
+    """Set by the client if it has reduced the workflow to the files that a user has asked for."""
     publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
     """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
     notify: NotifySpec | None = None
@@ -220,6 +240,7 @@ class WorkflowSpec:
     """The value of `defaults.cache`, as written."""
     is_caller_uncached: bool = False
     """Whether this is the sub-workflow of a task that is not cacheable."""
+    selection: FileSelection | None = None
 
 
 def parse_workflow_spec(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowSpec | None:
@@ -279,7 +300,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     groups = groups | parser.map_groups
     return WorkflowSpec(
         header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency,
-        default_cache=default_cache, is_caller_uncached=inherited.is_uncached,
+        default_cache=default_cache, is_caller_uncached=inherited.is_uncached, selection=header.selection,
     )  # fmt: skip
 
 
@@ -382,6 +403,8 @@ def _build_publish_task(
         )
         return ()
     spec: dict[str, Json] = {"publish": {**publish, "files": ensure_list(publish["files"])}}
+    if header.selection is not None:
+        spec["is_requested"] = True
     if variants := _list_output_variants(tasks, ensure_list(publish["files"])):
         spec["variants"] = variants
     if header.schedule or any(variant["is_per_run"] for variant in variants):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -37,7 +38,7 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from warrener.client.run_summary import RunSummary
     from warrener.client.runner import FinishedRun
-    from warrener.client.workflow_files import LoadedWorkflow
+    from warrener.client.workflow_files import LoadedWorkflow, Selector
 
 _EPILOG = """
 [bold]A first workflow, hello.yaml[/bold]
@@ -49,6 +50,7 @@ _EPILOG = """
 [bold]Examples[/bold]
   warrener run hello.yaml
   warrener run variants.yaml --dry-run      # what would run, and why
+  warrener run variants.yaml vcf/P1.vcf     # only what this file needs
   warrener run variants.yaml --jobs 4       # at most four tasks at once
   warrener run variants.yaml --target slurm+ssh://hpc
   warrener run etl.py:daily_sales -p day=2026-11-21
@@ -62,6 +64,10 @@ The exit code is 0 if the run succeeds, 1 if it fails, 2 if the workflow or an o
 def run(
     ctx: typer.Context,
     file: WorkflowFileArgument,
+    outputs: Annotated[
+        list[str] | None,
+        typer.Argument(help="Create and deliver only these files, or the outputs of these tasks.", show_default=False),
+    ] = None,
     *,
     param: ParamOption = None,
     params: ParamsFileOption = None,
@@ -69,7 +75,9 @@ def run(
         int | None, typer.Option("--jobs", "-j", min=1, max=1_000_000, help="Run at most this many tasks at once.")
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show which tasks would run, and why.")] = False,
-    force: Annotated[bool, typer.Option("--force", help="Start a new run, and ignore cached results.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Start a new run, and ignore cached results: all, or those of OUTPUTS.")
+    ] = False,
     publish_partial: Annotated[
         bool, typer.Option("--publish-partial", help="If the run fails, publish the results that are finished.")
     ] = False,
@@ -101,6 +109,7 @@ def run(
 
     if publish_partial and (detach or in_process):
         raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
+    select = _build_selector(file, outputs, force=force) if outputs else None
     if in_process:
         if dry_run or detach or as_json or target or code_dir:
             raise InvalidRequestError(
@@ -118,7 +127,7 @@ def run(
     if dry_run and detach:
         raise InvalidRequestError("--dry-run and --detach cannot be combined")
     options: dict[str, Any] = {
-        "force": force,
+        "force": force and not outputs,
         "logical_time": None if logical_time is None else parse_datetime(logical_time),
         "priority": priority,
         "task_class": task_class,
@@ -127,7 +136,7 @@ def run(
         "note": note,
     }
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
-    workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote)
+    workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote, select=select)
     build_run_request(workflow.params, **options)  # This reports invalid options before a server is started.
     options |= {"target": target, "batch_options": batch_options}
     if dry_run:
@@ -144,6 +153,25 @@ def run(
         print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
         return
     raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet, publish_partial=publish_partial))
+
+
+def _build_selector(file: str, outputs: list[str], *, force: bool) -> Selector:
+    from warrener.client.requests import is_python_workflow
+    from warrener.workflows.requested_files import select_files
+
+    if file == "-" or is_python_workflow(file):
+        advice = "to set a parameter, write -p NAME=VALUE"
+        raise InvalidRequestError(f"only a YAML file can be asked for an output such as {outputs[0]}; {advice}")
+    directory = Path(file).absolute().parent.resolve()
+    paths = [(Path(name).parent.resolve() / Path(name).name, name) for name in outputs]
+    is_outside = not Path.cwd().is_relative_to(directory)
+    names = [
+        str(path.relative_to(directory))
+        if (is_outside or name.startswith(("/", ".."))) and directory in path.parents
+        else name
+        for path, name in paths
+    ]
+    return partial(select_files, requests=names, force=force)
 
 
 def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> int:

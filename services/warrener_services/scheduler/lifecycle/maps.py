@@ -96,7 +96,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
     fields = unresolved_spec["for_each"]
     if tick.state.maps.get(row.ref) is not None:
         _wait_for_items(tick, row)
-    elif "size" in fields and fields.keys().isdisjoint(("links", "outputs")):
+    elif "size" in fields and fields.keys().isdisjoint(("links", "outputs", "selection")):
         _open_with_items(tick, row, fields, fields["size"])
     elif not _end_if_upstream_empty(tick, row, list_links(fields)):
         active_map = ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0))

@@ -45,7 +45,8 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     if key is None:
         request_input_digests(tick, row, body, is_fast=has_fast_inputs(row))
         return False
-    force, ttl = is_forced(tick, row), cache["ttl"] * SECOND if "ttl" in cache else None
+    force = is_forced(tick, row) or "is_forced" in unresolved_spec
+    ttl = cache["ttl"] * SECOND if "ttl" in cache else None
     entry, asked_at = None if force else tick.tx.events.results.get_one(key.digest), state.first_lookup_at or tick.now
     if (
         entry is not None

@@ -1,0 +1,206 @@
+"""Reduces a workflow to what some of its files need, for `warrener run FILE PATH`.
+
+The client walks backwards from the paths through the items that it knows. It removes the tasks that nothing needs, and
+gives each remaining map an `ItemSelection`. That describes the items instead of listing them, because a table or a
+split may not exist yet. A gather selects its sources by its own keys, so it always gets all of its files.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from graphlib import TopologicalSorter
+
+from jinja2 import nodes
+
+from warrener.core.errors import InvalidRequestError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.shell_and_paths import normalize_path
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import suggest_name
+from warrener.files.manifest import is_inner_path, may_overlap
+from warrener.scheduling.joins import ON_EACH
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector
+from warrener.workflows.planning.map_items import MapItem, get_item_fields, list_links
+from warrener.workflows.planning.path_patterns import is_late
+from warrener.workflows.planning.plan import RunAttributes, TaskPlan
+from warrener.workflows.sources import KnownRun, list_outputs
+from warrener.workflows.spec.globs import bind_wildcards, to_star_pattern
+from warrener.workflows.templates.compiler import compile_template
+
+
+def select_files(
+    definition: WorkflowDefinition, params: Mapping[str, Json], requests: Sequence[str], *, force: bool = False
+) -> WorkflowDefinition:
+    """Return a workflow that only creates and publishes some files.
+
+    Args:
+        definition: The whole workflow.
+        params: The parameters of the run.
+        requests: Paths and patterns of outputs, or the names of tasks or items, which stand for their outputs.
+        force: Whether the jobs that write these files run even if they are cached.
+
+    Raises:
+        InvalidRequestError: If no task writes one of the files.
+        InvalidWorkflowError: If the parameters are invalid.
+    """
+    run, raw = KnownRun(definition, params, (), is_preceded=False), definition.definition
+    if run.known is None:
+        definition.plan(params, run=RunAttributes("0" * 16, ""))
+    publish = raw["publish"] if isinstance(raw.get("publish"), dict) else {}
+    search = _Search(run, ItemPath(publish.get("to", "results"), run.known or {}).render({})[0])
+    files = [path for request in requests for path in search.add_request(request)]
+    forced = sorted(run.planned[n].name for n in search.wanted) if force else []
+    kept = search.follow_dependencies()
+    names = {task.name for task in kept}
+    selection = {
+        "items": {
+            task.name: {"values": [*wanted.values.values()], "paths": sorted(wanted.paths)}
+            for task in kept
+            if not (wanted := search.wanted[task.n]).is_whole and "for_each" in task.spec
+        },
+        "forced": forced,
+        "digest": hashlib.sha256(dump_json(run.listings).encode()).hexdigest(),
+    }
+    changes = {
+        "selection": selection,
+        "tasks": {name: task for name, task in raw["tasks"].items() if name in names},
+        "finally": [task.name for task in kept if task.policy.is_finally and task.name in raw["tasks"]],
+        "publish": files and {**publish, "files": [path.replace("{{", "{{ '{{' }}") for path in dict.fromkeys(files)]},
+    }
+    return WorkflowDefinition.parse({name: value for name, value in (raw | changes).items() if changes.get(name) != []})
+
+
+class _Wanted:
+    """What is needed of a task: everything, or the items with some values and those that write some paths."""
+
+    def __init__(self) -> None:
+        self.is_whole, self.values, self.paths = False, dict[str, Mapping[str, Json]](), set[str]()
+
+    def add_values(self, variables: Mapping[str, Json], names: Sequence[str]) -> None:
+        values = {name: variables[name] for name in names if name in variables}
+        self.values[dump_json(values)] = values
+        self.is_whole |= not values
+
+
+class _Search:
+    def __init__(self, run: KnownRun, results_dir: str) -> None:
+        self._run, self._results_dir, self._context = run, results_dir, run.known or {}
+        self._outputs = [[ItemPath(text, self._context) for text in list_outputs(task)] for task in run.templates]
+        self.wanted: defaultdict[int, _Wanted] = defaultdict(_Wanted)
+
+    def _list_items(self, n: int) -> list[MapItem]:
+        """Return items that stand for all that a task can have, with their outputs."""
+        items = [MapItem("", {})] if n in self._run.incomplete or n not in self._run.items else self._run.items[n]
+        return [
+            item
+            if item.outputs
+            else item._replace(outputs=[p for o in self._outputs[n] for p in o.render(item.variables)])
+            for item in items
+        ]
+
+    def add_request(self, request: str) -> list[str]:
+        """Select the items that write what a user has asked for, and return the paths to publish."""
+        tasks, name = self._run.planned, normalize_path(request)
+        items = [(task, item) for task in tasks for item in self._list_items(task.n)]
+        if task := next((task for task in tasks if task.name == request), None):
+            self.wanted[task.n].is_whole = True
+            return [path for output in self._outputs[task.n] for path in output.render({})]
+        for task, item in items:
+            if f"{task.name}[{item.key}]" == request:
+                self.wanted[task.n].add_values(item.variables, [*item.variables])
+                return [*item.outputs]
+        # The published path comes first, because an output that is not known yet may match anything.
+        for path in filter(is_inner_path, (name.removeprefix(f"{self._results_dir}/"), name)):
+            selector = ItemSelector((), [path])
+            if writers := {task.n for task, item in items if selector.matches({}, item.outputs)}:
+                for n in writers:
+                    self.wanted[n].paths.add(path)
+                return [path]
+        known = [*(task.name for task in tasks), *(path for _, item in items for path in item.outputs)]
+        similar = [one for one in known if one.partition("/")[0] == name.partition("/")[0]] or known
+        hint = suggest_name(name, similar[:5_000]) or "; give the path as it is in the outputs of a task"
+        raise InvalidRequestError(f"no task writes {request}{hint}")
+
+    def follow_dependencies(self) -> list[TaskPlan]:
+        """Select whatever the selected items need, and return the tasks to keep."""
+        tasks, kept = self._run.planned, set[int]()
+        order = [*TopologicalSorter({task.n: {*task.needs, *task.file_needs} for task in tasks}).static_order()]
+        for task in (tasks[n] for n in reversed(order) if n in self.wanted):
+            wanted, selected = self.wanted[task.n], [*self._iter_selected(task)]
+            if selected or wanted.is_whole or wanted.values or task.n in kept:
+                kept.add(task.n)
+                kept.update(self._add_needs(task, selected))
+        for task in (tasks[n] for n in order if tasks[n].policy.is_finally):  # A cleanup still runs, but no report.
+            needs = {*task.needs, *task.spec.get("task_numbers", {}).values()}
+            if not task.file_needs and all(n in kept or tasks[n].kind is TaskKind.ENV for n in needs):
+                kept.add(task.n)
+                self.wanted[task.n].is_whole = True
+        return [tasks[n] for n in sorted(kept)]
+
+    def _iter_selected(self, task: TaskPlan) -> Iterator[tuple[MapItem, dict[str, Json]]]:
+        """Yield the selected items, each with the variables that are known, also from the way it was selected."""
+        wanted = self.wanted[task.n]
+        selector = ItemSelector([*wanted.values.values()], wanted.paths)
+        for item in self._list_items(task.n):
+            known = {name: value for name, value in item.variables.items() if value != UNKNOWN}
+            if wanted.is_whole:
+                yield item, known
+                continue
+            keys = _get_fields(task).get("keys", ())
+            for values in selector.iter_values(item.variables):
+                yield item, {name: values[name] for name in keys if name in values} | known
+            for output in self._outputs[task.n] if selector.matches(None, item.outputs) else ():
+                for path in (
+                    path for path in wanted.paths if any(may_overlap(path, one) for one in output.render(known))
+                ):
+                    yield item, _bind_variables(output, known, path) | known
+
+    def _add_needs(self, task: TaskPlan, selected: Sequence[tuple[MapItem, Mapping[str, Json]]]) -> list[int]:
+        """Select what some items of a task need. Return the tasks that it needs even without any of their items."""
+        fields, template = _get_fields(task), self._run.templates[task.n].spec
+        links, source = {link.n: link for link in list_links(fields)}, fields.get("source", {})
+        listed = [*source.get("files", ()), *filter(None, [to_star_pattern(source.get("pattern", ""))])]
+        inputs = [ItemPath(text, self._context) for text in (*template.get("inputs", ()), *listed)]
+        keys = [name for name in fields.get("keys", ()) if name != "item"]
+        sourced = {text for link in links.values() for text in link.sources}
+        for n in {*task.needs, *task.file_needs}:
+            wanted, link = self.wanted[n], links.get(n)
+            is_declared = n in task.needs and n not in task.inferred_needs and task.conditions.get(n) != ON_EACH
+            is_followed = link is not None and link.is_followed
+            is_unknown = any(is_late(path.text) for path in inputs) or (
+                task.kind is not TaskKind.JOB and not is_followed
+            )
+            wanted.is_whole |= is_declared or is_unknown
+            for item, known in selected:
+                if is_followed:
+                    wanted.add_values(known, _get_fields(self._run.planned[n]).get("keys") or [*known])
+                for path in inputs:
+                    if known.keys() >= {*path.names}:
+                        wanted.paths.update(path.render(known))
+                    elif link is not None and path.text in link.sources:
+                        wanted.add_values(known, [*keys, *path.names])
+                    elif link is not None and path.text in link.inputs and path.text not in sourced:
+                        names = [file.path for file in item.files.get(path.text, ())] or ["*"]
+                        wanted.paths.update(names)
+                        wanted.is_whole |= "*" in "".join(names)  # An unknown value may have slashes.
+                    elif path.text not in sourced:
+                        wanted.paths.update(path.render(known))
+            wanted.paths.update(name for path in inputs if path.text in listed for name in path.render({}))
+        return [n for n, link in links.items() if link.is_followed or link.sources]
+
+
+def _get_fields(task: TaskPlan) -> Mapping[str, Json]:
+    return get_item_fields(task.spec) if task.is_unresolved else {}
+
+
+def _bind_variables(output: ItemPath, known: Mapping[str, Json], path: str) -> dict[str, str]:
+    """Return the values that the unknown variables of an output must have for it to be a path, if that is certain."""
+    pieces = compile_template(output.text).pieces
+    wildcards = [f"{{{piece.name}}}" for piece in pieces if isinstance(piece, nodes.Name) and piece.name not in known]
+    [pattern, *_] = *output.render(known), ""
+    is_ambiguous = any(name.count("*") > 1 for name in pattern.split("/"))
+    values = None if is_ambiguous else bind_wildcards(pattern, wildcards, path)
+    return {name: value for name, value in (values or {}).items() if "*" not in value}
