@@ -17,6 +17,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
+from warrener.workflows.planning.job_templates import describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates.compiler import compile_template
@@ -137,6 +138,11 @@ def compute_cache_key(
     cache, context = unresolved_spec["data"]["cache"], build_context(unresolved_spec, results)
     is_function_job = "function" in body and unresolved_spec["kind"] == TaskKind.JOB
     if cache["key"] == "auto":
+        if "reads_resources" in unresolved_spec:
+            first_attempt = {**context, "attempt": 1, "defer_token": ""}
+            commands = describe_commands(unresolved_spec["template"], first_attempt, TemplateOutputBudget(eval_budget))
+            application = unresolved_spec.get("target_settings", {}).get("command") or None
+            body = {**body, "argv": application, **commands}
         values = _group_fields(body)
         values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(root, cache)}
         values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}

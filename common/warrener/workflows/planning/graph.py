@@ -313,7 +313,15 @@ def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSou
             continue
         if task.kind is TaskKind.JOB and can_use_job_variables(location):
             yield (
-                [(path, text, partial(compile_command_template, task.spec, location))],
+                [
+                    (
+                        path,
+                        text,
+                        partial(
+                            compile_command_template, task.spec, location, has_auto_memory=bool(task.policy.auto_memory)
+                        ),
+                    )
+                ],
                 [*runtime_names, *JOB_VARIABLES],
             )
         else:

@@ -26,21 +26,24 @@ from warrener.core.validation_messages import (
     format_name,
     suggest_name,
 )
+from warrener.scheduling.placement.resources import MIB
+from warrener.scheduling.resource_suggestions import FIRST_MEMORY_BYTES
 from warrener.workflows.planning.item_paths import has_empty_name
 from warrener.workflows.spec.job_files import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
-from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, check_declared_path
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, ResourcesSpec, check_declared_path
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import Template, compile_template, render_value
+from warrener.workflows.templates.compiler import Template, TemplateReferences, compile_template, render_value
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import FileList, FilePattern, TemplateError, TemplateOutputBudget, to_text
 from warrener.workflows.templates.shell_scripts import build_option_string_error, compile_script, is_option_string
 
 _PATH_LISTS: Final = {"produced": "inputs", "temporary": "outputs", "optional": "outputs"}
 _HOOK_FIELDS: Final = ("before", "after")
-CAPACITY_KEY: Final = "target capacity"
-"""The entry of a job's context that holds `TargetJobSettings.capacity`. No template can name it."""
 GATHERED_KEY: Final = "gathered inputs"
 """The entry of a job's context that holds `SelectedInputs.gathered`."""
+GRANTED_KEY: Final = "granted resources"
+"""The entry of a job's context that holds the resources of an attempt. No template can name it."""
+_RESOURCE_NAMES: Final = ("cpus", "memory", "memory_mib")
 _FIELDS_WITH_JOB_VARIABLES: Final = frozenset({"shell", "argv", "args", "env", *_HOOK_FIELDS})
 _SCRIPT_LOCATIONS: Final = frozenset({("shell",), *((hook, "shell") for hook in _HOOK_FIELDS)})
 
@@ -50,13 +53,16 @@ def can_use_job_variables(location: JsonPath) -> bool:
     return location[0] in _FIELDS_WITH_JOB_VARIABLES
 
 
-def compile_command_template(job: Mapping[str, Json], location: JsonPath, text: str) -> Template:
+def compile_command_template(
+    job: Mapping[str, Json], location: JsonPath, text: str, *, has_auto_memory: bool
+) -> Template:
     """Compile a template in a command or an environment variable of a job.
 
     Args:
         job: The parsed job.
         location: The location of the template in the job section.
         text: The template.
+        has_auto_memory: Whether the job has `memory: auto`, which is not among its fields.
 
     Raises:
         TemplateError: If the template is invalid, is unsafe in a script, or names a file that the job does not have.
@@ -76,17 +82,19 @@ def compile_command_template(job: Mapping[str, Json], location: JsonPath, text: 
                 nodes.Getattr(node=nodes.Name(name=variable), attr=name)
                 | nodes.Getitem(node=nodes.Name(name=variable), arg=nodes.Const(value=str(name)))
             ) if variable in JOB_VARIABLES:
-                _check_name(job, variable, name)
+                _check_name(job, variable, name, has_auto_memory=has_auto_memory)
     return template
 
 
-def _check_name(job: Mapping[str, Json], variable: str, name: str) -> None:
+def _check_name(job: Mapping[str, Json], variable: str, name: str, *, has_auto_memory: bool) -> None:
     if variable == "resources":
-        if name != "cpus":
+        if name not in _RESOURCE_NAMES:
             raise TemplateError(
-                f"a command can read only resources.cpus, not resources.{format_name(name)}; "
+                f"a command can read only resources.cpus, memory and memory_mib, not resources.{format_name(name)}; "
                 "write the value itself, or use a parameter in both places"
             )
+        if name != "cpus" and not has_auto_memory and "memory" not in (job.get("resources") or ()):
+            raise TemplateError("the command uses the task's memory, but it requests none; set memory, such as 4GiB")
         return
     known = job.get(FILE_LAYOUT_FIELD, {}).get(variable)
     if not known:
@@ -110,6 +118,8 @@ class JobRenderer:
     problems: list[ValidationProblem]
     keep_deferred: bool
     """Whether to leave the templates that need the results of other tasks as they are."""
+    hides_resources: bool = False
+    """Whether a text that reads `resources` is described instead of rendered; see `describe_commands`."""
     _unavailable: set[str] = field(default_factory=set)
     """The job variables that have no value, because their own templates are deferred or have failed."""
     _entries: dict[str, dict[str, Json]] = field(default_factory=dict)
@@ -138,8 +148,8 @@ class JobRenderer:
         for name in _PATH_LISTS.keys() & self.job.keys():
             files = _flatten([self._entries.get(_PATH_LISTS[name], {}).get(text, text) for text in self.job[name]])
             rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
-        cpus = min(_count_cpus(rendered.get("resources")), self.context.get(CAPACITY_KEY, {}).get("cpus", math.inf))
-        self.context = {**self.context, **variables, "resources": {"cpus": cpus}}
+        resources = _to_resource_variables(self.context.get(GRANTED_KEY, rendered.get("resources")))
+        self.context = {**self.context, **variables, "resources": resources}
         return {
             name: rendered[name] if name in rendered else self._render_command_field(value, (name,))
             for name, value in self.job.items()
@@ -152,6 +162,8 @@ class JobRenderer:
         if len(self.problems) <= MAX_PROBLEMS:
             try:
                 references = compile_template(text).references
+                if self.hides_resources and "resources" in references.names:
+                    return {"text": text, "values": _select_values(references, self.context)}
                 if not (self.keep_deferred and references.is_deferred) and references.names.isdisjoint(
                     self._unavailable
                 ):
@@ -246,6 +258,32 @@ class JobRenderer:
         return value
 
 
+def describe_commands(
+    job: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget
+) -> dict[str, Json]:
+    """Return the commands and variables of a job that renders without errors, in a form for its cache key.
+
+    A text that reads `resources` stays as it is written, beside the other values that it uses. Rendering it with
+    fixed amounts instead would hide an edit of a branch that those amounts do not select.
+    """
+    rendered = JobRenderer(job, context, budget, (), [], keep_deferred=False, hides_resources=True).render()
+    return {name: value for name, value in rendered.items() if name in _FIELDS_WITH_JOB_VARIABLES}
+
+
+def _select_values(references: TemplateReferences, context: Mapping[str, Json]) -> dict[str, Json]:
+    values = {name: _describe_files(context.get(name)) for name in references.names - {"resources"}}
+    fields = {"params": references.params, "run": references.run | references.run_status, "tasks": references.tasks}
+    for variable, used in fields.items():
+        values[variable] = context[variable] if "*" in used else {name: context[variable].get(name) for name in used}
+    return values
+
+
+def _describe_files(value: Json) -> Json:
+    if isinstance(value, FileList):
+        return [[*map(_describe_files, value)], {name: _describe_files(one) for name, one in value.names.items()}]
+    return value.parts if isinstance(value, FilePattern) else value
+
+
 def _to_local_paths(files: Json) -> Json:
     """Replace the URLs in a job's files with the paths of their downloads."""
     if isinstance(files, FileList):
@@ -269,8 +307,12 @@ def _check_path(value: Json, *, is_input: bool) -> str:
     return value
 
 
-def _count_cpus(resources: Json) -> int:
-    """Return the number of cores that a job requests, rounded up. An invalid request is reported with the job."""
-    with suppress(KeyError, TypeError, ValueError, OverflowError):
-        return max(1, math.ceil(float(resources["cpus"])))
-    return 1
+def _to_resource_variables(resources: Json) -> dict[str, Json]:
+    """Return the variable `resources`. An invalid request is reported with the job."""
+    cpus = memory_bytes = None
+    with suppress(ValueError):
+        if resources:
+            request = ResourcesSpec.model_validate(resources)
+            cpus, memory_bytes = request.cpus, request.memory
+    memory_mib = (memory_bytes or FIRST_MEMORY_BYTES) // MIB  # `memory: auto` has an amount only in an attempt.
+    return {"cpus": math.ceil(cpus or 1), "memory": f"{memory_mib}M", "memory_mib": memory_mib}

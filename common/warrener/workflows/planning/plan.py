@@ -427,6 +427,11 @@ def _build_unresolved_spec(
             "run": {name: context["run"][name] for name in sorted(references.run)},
         },
         **({"attempt": True} if references.attempt or plan.policy.retries.change or plan.policy.repeats else {}),
+        **(
+            {"attempt": True, "reads_resources": True}
+            if "resources" in references.names and plan.kind is TaskKind.JOB
+            else {}
+        ),
         **({"attempt": True, "run_status": {}} if uses_run_status else {}),
         **({"attempt": True, **task.data} if task.data or builder else {}),
         **{name: value for name, value in extra.items() if value is not None},

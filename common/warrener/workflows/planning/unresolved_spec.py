@@ -33,7 +33,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflows.planning.item_paths import UNKNOWN, list_variables
-from warrener.workflows.planning.job_templates import CAPACITY_KEY, GATHERED_KEY, JobRenderer
+from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, JobRenderer
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
@@ -188,12 +188,13 @@ def evaluate_switch(
 
 def resolve_spec(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY, *,
-    attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, eval_budget: TemplateCostBudget,
+    attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, granted: Mapping[str, Json] | None = None,
+    eval_budget: TemplateCostBudget,
 ) -> dict[str, Json]:  # fmt: skip
     """Render the remaining templates of a task spec, and return the final spec that is sent to a worker.
 
     If `unresolved_spec["attempt"]` is set, the result is valid for one attempt only. `param_overrides` replaces
-    parameters of the run for this attempt.
+    parameters of the run for this attempt. `granted` has the resources that it gets, if they are known already.
 
     Raises:
         TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
@@ -203,7 +204,7 @@ def resolve_spec(
     problems: list[ValidationProblem] = []
     context = build_context(unresolved_spec, results, item)
     context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}
-    context[CAPACITY_KEY] = unresolved_spec.get("target_settings", {}).get("capacity", {})
+    context |= {} if granted is None else {GRANTED_KEY: granted}
     spec = render_spec(kind, unresolved_spec["template"], context, path, problems, eval_budget=eval_budget)
     body = {} if problems else validate_spec(kind, spec, path, problems)
     if "target_settings" in unresolved_spec and not problems:
@@ -214,7 +215,12 @@ def resolve_spec(
             for problem in problems[:5]
         )
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{task}', {'; '.join(messages)}")
-    return body
+    return body | {"resources": dict(granted)} if granted else body
+
+
+def reads_resources(row: TaskRow) -> bool:
+    """Return whether a job's commands must be rendered again once the resources of an attempt are known."""
+    return row.templated and '"reads_resources"' in row.spec and "reads_resources" in row.parse_spec()
 
 
 def build_context(

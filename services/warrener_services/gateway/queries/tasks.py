@@ -31,6 +31,7 @@ from warrener.workflows.planning.task_results import format_output_page, load_ta
 from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
     parse_unresolved_spec,
+    reads_resources,
     replace_memory,
     resolve_spec,
 )
@@ -129,19 +130,27 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
     spec, retry = parse_unresolved_spec(task) or json.loads(task.spec), task.policy.retries
-    if task.templated:
+
+    def render(granted: dict[str, Json] | None = None) -> dict[str, Json]:
         try:
             budget = TemplateCostBudget()
             ends = load_task_results(tx, task.run, spec, eval_budget=budget)
-            spec = resolve_spec(
-                spec, ends, attempt=attempt, param_overrides=retry.get_param_overrides(failed), eval_budget=budget
+            overrides = retry.get_param_overrides(failed)
+            return resolve_spec(
+                spec, ends, attempt=attempt, param_overrides=overrides, granted=granted, eval_budget=budget
             )
         except TaskFailedError as error:  # The upstream outputs have changed since then.
             raise NotFoundError(
                 f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
             ) from error
-    if task.policy.auto_memory is None:
-        return apply_memory_growth(spec, retry, failed)
+
+    body = render() if task.templated else spec
+    is_auto = task.policy.auto_memory is not None
+    body = _apply_auto_memory(tx, task, attempt, body) if is_auto else apply_memory_growth(body, retry, failed)
+    return render(body.get("resources", {})) if reads_resources(task) else body
+
+
+def _apply_auto_memory(tx: Transaction, task: TaskRow, attempt: int, spec: dict[str, Json]) -> dict[str, Json]:
     stored = {row.attempt: row.usage for row in tx.tasks.list_usage([task.ref])}
     usage = parse_usage(stored.get(attempt))
     latest_bytes = task.auto_memory_bytes if attempt == task.attempt else None

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from types import MappingProxyType
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
@@ -44,6 +43,7 @@ from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
     get_memory_bytes,
     parse_unresolved_spec,
+    reads_resources,
     replace_memory,
     resolve_spec,
 )
@@ -52,16 +52,18 @@ from warrener_services.scheduler.tick.tick import Tick
 _LOCAL_JOB_QUEUE = get_job_queue(None)
 
 
-def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, Json] = MappingProxyType({})) -> str:
+def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Json] | None = None) -> str:
     """Render the templates in a task's spec for one attempt, and return the spec as JSON.
 
-    `overrides` holds parameters that replace the run's parameters for this attempt.
+    `granted` holds the attempt's resources, once they are known.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
+    retry = row.policy.retries
+    overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
     return serialize_spec(
         row,
         resolve_spec(
@@ -69,6 +71,7 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, 
             results,
             attempt=attempt,
             param_overrides=overrides,
+            granted=granted,
             eval_budget=tick.cost.new_evaluation_budget(),
         ),
     )
@@ -109,7 +112,12 @@ def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
     spec = _apply_attempt_memory(tick, row, attempt)
     # The run may have been planned in a larger allocation than the one in which it is resumed or rerun.
     capacity = _get_local_capacity(tick, row)
-    return dump_json(reduce_resources(json.loads(spec), capacity)) if capacity else spec
+    spec = dump_json(reduce_resources(json.loads(spec), capacity)) if capacity else spec
+    if not reads_resources(row):
+        return spec
+    body = json.loads(spec)
+    with tick.cpu.step(row):
+        return dump_json(body | json.loads(render_spec(tick, row, attempt, body.get("resources", {}))))
 
 
 def _apply_attempt_memory(tick: Tick, row: TaskRow, attempt: int) -> str:
@@ -145,6 +153,8 @@ def check_next_spec(tick: Tick, row: TaskRow) -> str | None:
     """Return the error from rendering the spec of a ready task's next attempt, or None if it renders."""
     try:
         render_next_spec(tick, row)
+        if reads_resources(row):
+            build_attempt_spec(tick, row, tick.config.get_next_attempt(row))
     except TaskFailedError as error:
         return str(error)
     return None
@@ -241,10 +251,8 @@ def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
         return row.spec
     key = (row.ref, attempt)
     if key not in tick.attempts.rendered_specs:
-        retry = row.policy.retries
-        overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
         with tick.cpu.step(row):
-            tick.attempts.rendered_specs[key] = render_spec(tick, row, attempt, overrides)
+            tick.attempts.rendered_specs[key] = render_spec(tick, row, attempt)
     return tick.attempts.rendered_specs[key]
 
 

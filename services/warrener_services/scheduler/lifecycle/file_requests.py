@@ -36,7 +36,8 @@ from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CHECKING_CACHE, MergedManifest, MissingFiles
 from warrener.sdk.encoding import iter_shared_files
-from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
+from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, reads_resources, resolve_spec
+from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec
 from warrener_services.scheduler.lifecycle.environments import check_environment, load_environment_task
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.helper_tasks import (
@@ -399,7 +400,10 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
     key = key._replace(limits=tuple(use for use in key.limits if use.keep == KEEP_FOR_ATTEMPT))
     policy = producer.policy.model_copy(update=_RECREATE_POLICY | {"survives_cancel": reader.policy.is_teardown})
     spec = parse_unresolved_spec(producer)
-    if producer.templated:
+    if reads_resources(producer):  # The helper's command is fixed, so its memory must be too.
+        spec = json.loads(build_attempt_spec(tick, producer, max(1, producer.attempt)))
+        policy = policy.model_copy(update={"auto_memory": None})
+    elif producer.templated:
         results, budget = tick.get_upstream_results(producer.run, spec), tick.cost.new_evaluation_budget()
         spec = resolve_spec(spec, results, attempt=max(1, producer.attempt), eval_budget=budget)
     helper = add_helper(tick, producer, RECREATE_SUFFIX, spec or producer.parse_spec(), policy, key=key)
