@@ -17,9 +17,11 @@ from warrener.core.durations import parse_duration
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.sdk.futures import Request
-from warrener.sdk.task_fields import FieldBuilder, iter_leaves, map_leaves, to_json
+from warrener.sdk.task_fields import FieldBuilder, expand_patterns, iter_leaves, map_leaves, to_json
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.planning.unresolved_spec import resolve_spec
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 _POLL_INTERVAL_S = 1.0
 
@@ -39,11 +41,14 @@ def run(request: Request) -> Any:
 
 def _run_command(command: str, builder: FieldBuilder) -> Any:
     fields = {
-        name: value for name, value in builder.build_job_fields({}).items() if name in ("inputs", "outputs", "env")
+        name: value
+        for name, value in builder.build_job_fields({}).items()
+        if name in ("inputs", "outputs", "env", "resources")
     }
     task = {**fields, "shell": builder.build_script(command), "cache": False}
     definition = WorkflowDefinition.parse({"workflow": "shell", "tasks": {"shell": task}})
-    spec = definition.plan({}, run=RunAttributes(RunId("0" * 16), "local")).tasks[0].spec
+    plan = definition.plan({}, run=RunAttributes(RunId("0" * 16), "local")).tasks[0]
+    spec = resolve_spec(plan.spec, {}, eval_budget=TemplateCostBudget()) if plan.is_unresolved else plan.spec
     outputs = builder.get_files("outputs") or None
     for path in iter_leaves(outputs):
         Path(os.path.dirname(path.partition("*")[0])).mkdir(parents=True, exist_ok=True)  # noqa: PTH120
@@ -53,8 +58,12 @@ def _run_command(command: str, builder: FieldBuilder) -> Any:
         if code := subprocess.run(spec["argv"], env=env, check=False).returncode:  # noqa: S603 - the user's own command
             raise subprocess.CalledProcessError(code, command)
         if outputs is not None:
-            return map_leaves(outputs, Path)
+            return map_leaves(expand_patterns(outputs, _match_files), Path)
         return json.loads(result.read_bytes()) if result.exists() else {"exit_code": 0}
+
+
+def _match_files(pattern: str) -> list[str]:
+    return glob.glob("*".join(map(glob.escape, pattern.split("*"))))  # noqa: PTH207
 
 
 def _wait_for_file(condition: Mapping[str, Json]) -> Json:

@@ -121,6 +121,9 @@ class _SimulatedRun(Driver):
     def deliver(self, sources: Sequence[Source], paths: Sequence[str], outputs: Sequence[str]) -> None:
         """Leave the files as they are."""
 
+    def match_outputs(self, source: Source, pattern: str) -> list[str]:
+        self.abort(f"it needs the files {pattern} of {self._names[source[0]]}")
+
     def set_replaying(self, *, is_replaying: bool) -> None:
         """Do nothing, because nothing is replayed."""
 

@@ -32,7 +32,7 @@ ProjectName = NewType("ProjectName", str)
 """A project's name, as validated by `is_project_name`."""
 DEFAULT_PROJECT = ProjectName("default")
 
-ITEM_NAME_PATTERN = r"[^/\[]+\[[^\]]*\]"
+ITEM_NAME_PATTERN = r"(?:[^/\[]+\[[^\]]*\])+"
 """The pattern of a map item's name, `map[key]`. The key may contain any character except a closing bracket."""
 
 LAST_RUN_NAME = "last"

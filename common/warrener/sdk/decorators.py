@@ -317,11 +317,13 @@ class Shell:
                 `{outputs}` for all of them. Values are quoted automatically. Write `{{` and `}}` for literal braces.
             inputs: The files that the command reads, besides those that it names.
             outputs: The files that the command writes. Paths can contain placeholders for `values`.
-            **values: The values of the placeholders, which may be futures.
+            **values: The values of the placeholders, which may be futures. `cpus` and `memory` are the options of these
+                names, and `{cpus}`, `{memory}` and `{memory_mib}` are what the attempt has got.
 
         Returns:
-            The paths of `outputs` in the shape in which they were given: a `Path`, a list or a dictionary. Without
-            `outputs`, the result is the JSON that the command writes to `$WARRENER_OUTPUT`.
+            The paths of `outputs` in the shape in which they were given: a `Path`, a list or a dictionary. A pattern
+            becomes the list of its files. Without `outputs`, the result is the JSON that the command writes to
+            `$WARRENER_OUTPUT`.
 
         Raises:
             subprocess.CalledProcessError: If the command fails.
@@ -379,7 +381,8 @@ class Shell:
         if not isinstance(command, str):
             raise TypeError('the command must be a string; pass values as in shell("echo {x}", x=value)')
         files = {name: value for name, value in (("inputs", inputs), ("outputs", outputs)) if value is not None}
-        return Request("shell", command, {**self.settings, **files}, (), values)  # type: ignore[typeddict-item]
+        resources = {name: values.pop(name) for name in ("cpus", "memory") if name in values}
+        return Request("shell", command, {**self.settings, **files, **resources}, (), values)  # type: ignore[typeddict-item]
 
 
 shell = Shell({})

@@ -47,7 +47,9 @@ from warrener.sdk.task_fields import (
     apply_defaults,
     describe,
     drop_empty,
+    expand_patterns,
     get_program_name,
+    has_pattern,
     iter_leaves,
     map_leaves,
     to_json,
@@ -65,6 +67,8 @@ _MAX_COROUTINES = 500
 """How many items of a map over a workflow are active at once. Each has a thread."""
 _MAX_NAME_LENGTH = 120
 _INVALID_NAME_PATTERN = re.compile(r"[^A-Za-z0-9._-]+")
+_MAX_OUTPUT_KEY_LENGTH = 70
+_INVALID_OUTPUT_KEY_PATTERN = re.compile(r"[^A-Za-z0-9._/*-]+")
 _ITEM_KEY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}")
 
 
@@ -79,6 +83,9 @@ class Host(ValueHost, Protocol):
 
     def set_replaying(self, *, is_replaying: bool) -> None:
         """Note whether the function is repeating what an earlier process has done."""
+
+    def match_outputs(self, source: Source, pattern: str) -> list[str]:
+        """Return the paths of a task's outputs that match a pattern."""
 
     def locate_caller(self) -> str:
         """Return the line of the user's code that is executing."""
@@ -161,6 +168,11 @@ class Call:
         return self.end is not None and self.end["state"] == "succeeded"
 
     @property
+    def has_known_value(self) -> bool:
+        """Whether it is a command whose result is known before it runs."""
+        return self.kind == "shell" and self.outputs is not None and not has_pattern(self.outputs)
+
+    @property
     def source(self) -> Source | None:
         """Where the files and the stored values of a call that has ended are."""
         return (self.n, self.end["manifest"]) if self.n is not None and self.end and self.end.get("manifest") else None
@@ -220,6 +232,7 @@ class Driver:
         self._unrecorded, self._to_cancel = dict[Call, None](), dict[Call, None]()
         self._ended, self._held = deque[Call](), 0
         self._name_counts, self._signature_counts = {DRIVER_TASK: 1}, Counter[str]()
+        self._item_counts = Counter[tuple[str, str]]()
         self._outputs, self._delivery_lock = OutputIndex[Call](), threading.RLock()
         self._delivered: dict[str, list[Call]] = {}
         """The paths that have been copied to the function's directory, each with the calls that had written it."""
@@ -309,7 +322,9 @@ class Driver:
             me.prefix, me.defaults = outer
 
     def submit(self, request: Request) -> Future[Any]:
-        return _CallFuture(self, self._add(request, self._make_name(self._get_base_name(request))))
+        base, key = self._get_base_name(request), "" if request.options.get("name") else self._get_output_key(request)
+        name = self._make_item_name(self._qualify(base), key) if key else self._make_name(base)
+        return _CallFuture(self, self._add(request, name))
 
     def submit_map(self, requests: Sequence[Request], items: Sequence[Any]) -> list[Future[Any]]:
         if not requests:
@@ -320,9 +335,10 @@ class Driver:
         if size is not None and (type(size) is not int or size < 1):
             raise ValueError(f"max_parallel must be a positive integer, got {size!r}")
         name, window = self._make_name(self._get_base_name(first)), _Window(size) if size else None
+        keys = _list_item_keys(items) or [self._get_output_key(request) or str(n) for n, request in enumerate(requests)]
         calls = (
-            self._add(request, f"{name}[{key}]", name, window)
-            for request, key in zip(requests, _list_item_keys(items))  # noqa: B905 - Python 3.9
+            self._add(request, self._make_item_name(name, key), name, window)
+            for request, key in zip(requests, keys)  # noqa: B905 - Python 3.9
         )
         return [_CallFuture(self, call) for call in calls]
 
@@ -377,7 +393,9 @@ class Driver:
     def get_value(self, call: Call) -> Any:
         """Return the value of a call that has no exception."""
         if call.kind == "shell" and call.outputs is not None:
-            return map_leaves(call.outputs, self._values.create_path)
+            if call.value is None:
+                call.value = expand_patterns(call.outputs, partial(self._match_outputs, call))
+            return map_leaves(call.value, self._values.create_path)
         assert call.end is not None
         output: Any = call.end.get("output")
         if call.kind in ("workflow", "shell"):
@@ -389,6 +407,9 @@ class Driver:
         if call.fields["wait"].get("state"):
             return self._values.decode(output["state"], None, restore=False)
         return {**output, "time": datetime.fromtimestamp(output["time"], timezone.utc)}  # noqa: UP017 - Python 3.9
+
+    def _match_outputs(self, call: Call, pattern: str) -> list[str]:
+        return self._host.match_outputs(call.source, to_relative(pattern)) if call.source else []
 
     def get_error(self, call: Call) -> BaseException | None:
         """Return the exception of a call that has ended, if it has one."""
@@ -460,10 +481,31 @@ class Driver:
             return str(name)
         return str(get_program_name(subject) if request.kind == "shell" else getattr(subject, "name", subject.__name__))
 
+    def _get_output_key(self, request: Request) -> str:
+        """Return the first output of a command as a part of its name, or nothing if it is not known yet."""
+        if request.kind == "shell":
+            with suppress(_NotReadyError):
+                for path in iter_leaves(
+                    FieldBuilder(request.options, request.kwargs, self._resolve).get_files("outputs")
+                ):
+                    return _INVALID_OUTPUT_KEY_PATTERN.sub("-", to_relative(path))[-_MAX_OUTPUT_KEY_LENGTH:]
+        return ""
+
+    def _make_item_name(self, base: str, key: str) -> str:
+        """Return `base[key]` for its first use, and then `base-2[key]` and so on."""
+        name = f"{base}[{key}]"
+        while name in self._calls:
+            self._item_counts[base, key] += 1
+            name = f"{base}-{self._item_counts[base, key] + 1}[{key}]"
+        return name
+
+    def _qualify(self, name: str) -> str:
+        own = _INVALID_NAME_PATTERN.sub("-", name).strip("._-") or "task"
+        return (self._get_coroutine().prefix + own)[-_MAX_NAME_LENGTH:]
+
     def _make_name(self, preferred: str) -> str:
         """Return `preferred` for its first use, and then add `-2`, `-3` and so on."""
-        own = _INVALID_NAME_PATTERN.sub("-", preferred).strip("._-") or "task"
-        base = name = (self._get_coroutine().prefix + own)[-_MAX_NAME_LENGTH:]
+        base = name = self._qualify(preferred)
         while name in self._name_counts:
             self._name_counts[base] += 1
             name = f"{base}-{self._name_counts[base]}"
@@ -541,7 +583,7 @@ class Driver:
     def _resolve(self, future: Future[Any]) -> Any:
         """Return the value of a future for a placeholder. The paths that a command will write are known in advance."""
         call: Call = future.call
-        if not (call.has_succeeded or (call.kind == "shell" and call.outputs is not None)):
+        if not (call.has_succeeded or call.has_known_value):
             raise _NotReadyError
         return self.get_value(call)
 
@@ -893,13 +935,13 @@ def _iter_chain(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def _list_item_keys(items: Sequence[Any]) -> list[str]:
-    """Return what names the items of a map: their own text if that is short and distinct, or else their positions."""
+    """Return the text of each item of a map if all are short and distinct, and otherwise nothing."""
     names = (
         item.call.name.rpartition("[")[2][:-1] if isinstance(item, Future) and item.call.group else item
         for item in items
     )
     keys = [name if isinstance(name, str) and _ITEM_KEY_PATTERN.fullmatch(name) else "" for name in names]
-    return keys if all(keys) and len({*keys}) == len(keys) else [*map(str, range(len(keys)))]
+    return keys if all(keys) and len({*keys}) == len(keys) else []
 
 
 def _bind(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -5,6 +5,7 @@ The worker and the process exchange lines of JSON through two named pipes, which
     the worker sends      {"entries": […], "replayed": …}   to start a turn
     the process sends     {"turn": …}                       to end it, and then waits for the next one
                           {"fetch": …} or {"deliver": …}    for files, to which the worker replies {}
+                          {"match": …}                      for the names of outputs, which it gets as {"paths": …}
                           {"restart": true}                 if only a new process can go on
 
 When the worker closes its pipe, the process exits without unwinding the stack, which would run `finally` blocks.
@@ -127,6 +128,9 @@ class DriverProcess:
 
     def deliver(self, sources: Sequence[Source], paths: Sequence[str], outputs: Sequence[str]) -> None:
         self._exchange({"deliver": paths, "outputs": outputs, "sources": sources, "is_replaying": self._is_muted})
+
+    def match_outputs(self, source: Source, pattern: str) -> list[str]:
+        return list(self._exchange({"match": pattern, "sources": [source]})["paths"])
 
     def locate_caller(self) -> str:
         frame: FrameType | None = sys._getframe()  # noqa: SLF001

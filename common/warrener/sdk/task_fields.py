@@ -101,6 +101,19 @@ def map_leaves(tree: Any, function: Callable[[Any], Any]) -> Any:
     return None if tree is None else function(tree)
 
 
+def has_pattern(outputs: Any) -> bool:
+    """Return whether some of a command's outputs are known only when it has run."""
+    return any("*" in path for path in iter_leaves(outputs))
+
+
+def expand_patterns(outputs: Any, match: Callable[[str], list[str]]) -> Any:
+    """Return a command's outputs with the sorted matches in place of each pattern. A list stays flat."""
+    if isinstance(outputs, dict):
+        return {name: expand_patterns(group, match) for name, group in outputs.items()}
+    found = map_leaves(outputs, lambda path: sorted(match(path)) if "*" in path else path)
+    return [*iter_leaves(found)] if isinstance(found, list) else found
+
+
 def apply_defaults(defaults: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options of a call, completed with defaults. Its own environment replaces the whole default one."""
     has_environment = any(options.get(name) not in (None, False) for name in ENVIRONMENT_OPTIONS)
@@ -214,6 +227,9 @@ class FieldBuilder:
             named = [(kind, name) for kind, groups in files.items() for name in groups if field in (name, kind)]
             if field not in files and len(named) + (field in self._values) > 1:
                 raise ValueError(f"{{{field}}} is ambiguous; use different names for values, inputs and outputs")
+            if field in ("cpus", "memory", "memory_mib") and not (named or spec or field in self._values):
+                script, plain, previous = f"{script}{{{{ resources.{field} }}}}", f"{plain}1", ""
+                continue
             value = [files[kind][name] for kind, name in named] or _to_plain(self._get_value(field, files), spec)
             if isinstance(value, str) and OPTION_STRING_PATTERN.match(value):
                 if plain[-1:].isspace() and not spec and isinstance(self._get_value(field), str):

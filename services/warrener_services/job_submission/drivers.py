@@ -223,8 +223,7 @@ class DriverProcesses:
         try:
             with translate_os_errors("cannot work on the files of the workflow function"):
                 while (reply := await process.exchange(message, partial(_read_log, process))) and "sources" in reply:
-                    await self._provide(assignment, process, files, reply)
-                    message = {}
+                    message = await self._provide(assignment, process, files, reply)
                 turn = None if reply is None else await self._complete(assignment, process, files, reply)
         except SerializationError as error:
             raise TaskFailedError(FailureCause.REJECTED, f"cannot get the result of a call: {error}") from error
@@ -239,16 +238,22 @@ class DriverProcesses:
 
     async def _provide(
         self, assignment: AssignedAttempt, process: _Process, files: RunFiles, request: Mapping[str, Any]
-    ) -> None:
-        """Give a process the stored values of a result, or the outputs of some commands."""
+    ) -> dict[str, Json]:
+        """Give a process the stored values of a result, or the outputs of some commands, and return the reply."""
         assert process.assignment is not None
         view = await files.load(_to_layers(request["sources"]))
+        if "match" in request:
+            return {
+                "paths": Manifest(e for e in view.select(request["match"]) if e.kind != "removed").match(
+                    request["match"]
+                )
+            }
         if "fetch" in request:
             entries = await self._functions.select_values([*iter_references(request["fetch"])], view, files)
             await files.fetch(entries)
             directory = Path(self._functions.get_support_dir(process.assignment.dispatch))
             await run_in_thread(_place_values, entries, directory, files)
-            return
+            return {}
         paths, outputs = PathPatterns(request["deliver"]), PathPatterns(request["outputs"])
         selected = view.select_with_targets(request["deliver"]).entries.values()
         entries = [e for e in selected if not e.is_in_project and e.path.partition("/")[0] != VALUES_DIR]
@@ -265,6 +270,7 @@ class DriverProcesses:
 
         for name, path in (await run_in_thread(deliver)).items():
             assignment.log("stderr", f"warning: moved your {name} to {path}, because a task has written that path\n")
+        return {}
 
     async def _complete(
         self, assignment: AssignedAttempt, process: _Process, files: RunFiles, reply: Mapping[str, Any]
