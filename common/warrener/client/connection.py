@@ -32,6 +32,7 @@ class GatewayConnection(ABC):
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
         self._address, self._overload_timeout_s, self._on_busy = address, overload_timeout_s, on_busy
         self._configured_address, self._session = address, address.session
+        self.configuration = address.configuration
         self._local_gateway: str | None = None
         self._has_fleet_gateway = self._is_closed = False
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
 from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_default_state_dir, read_record
 from warrener.config.client_settings import read_client_settings
-from warrener.config.config_file import NO_CONFIGURATION, load_configuration
+from warrener.config.config_file import NO_CONFIGURATION, Configuration, load_configuration
 from warrener.config.transport_security import check_url
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import is_project_name, sanitize_name
@@ -41,6 +41,8 @@ class GatewayAddress:
     """Finds or starts a server on this host. If it has one, that server's address replaces this address."""
     project: str = ""
     """The project of the requests that name none. If it is empty, the gateway chooses it."""
+    configuration: Configuration = field(default=NO_CONFIGURATION, compare=False, repr=False)
+    """The configuration in which a client has looked up this address."""
 
     def __post_init__(self) -> None:
         if self.project and not is_project_name(self.project):
@@ -108,7 +110,7 @@ def resolve_gateway_address(
     if token:
         configuration.protect_credential("token")
     session = None if is_gateway_configured(configuration) else LocalServerSession(configuration, directory)
-    return _build_address(read_client_settings(configuration), token, session)
+    return replace(_build_address(read_client_settings(configuration), token, session), configuration=configuration)
 
 
 def build_gateway_address(

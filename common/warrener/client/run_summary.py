@@ -199,7 +199,7 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
             continue
         counts["not started"] += task.items.size - sum(task.items.counts.values())
         if task.kind == "workflow":
-            for item in _list_items(client, run.id, task.name):
+            for item in list_all_tasks(client, run.id, task.name):
                 counts += _count_task(client, item, noted)
             continue
         if task.items.counts.get(TaskState.SUCCEEDED, 0) > task.items.cached:
@@ -224,7 +224,8 @@ def _count_task(client: Client, task: TaskView, noted: list[TaskView]) -> Counte
     return Counter(["cached" if task.cache_hit else _COUNT_LABELS.get(task.state, "not started")])
 
 
-def _list_items(client: Client, run: str, name: str) -> list[TaskView]:
+def list_all_tasks(client: Client, run: str, name: str = "") -> list[TaskView]:
+    """Return all tasks of a run, or all items of the map with this name."""
     page = client.list_tasks(run, group=name, limit=1_000)
     items = [*page.tasks]
     while page.next is not None:

@@ -16,20 +16,23 @@ from typing import Any, TextIO
 
 from warrener.api.runs import DryRunView
 from warrener.client.embedded import Connection, connect
+from warrener.client.overrides import add_overrides, warn_of_unused
 from warrener.client.published_files import download_results
 from warrener.client.resuming import RunStarter, StartedRun, is_interrupted
 from warrener.client.run_progress import ProgressCallback, RunFollower
-from warrener.client.run_summary import RunSummary, summarize_run
+from warrener.client.run_summary import RunSummary, list_all_tasks, summarize_run
 from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
 from warrener.client.sync_client import Client
 from warrener.client.ui_links import describe_run_page, is_private_terminal
 from warrener.client.workflow_files import LoadedWorkflow
+from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.spec.overrides import OVERRIDES_FIELD
 
 
 @dataclass(frozen=True)
@@ -101,6 +104,7 @@ def run_to_end(
         TaskFailedError: With `check`, if the run failed or was cancelled. It shows the end of the failed task's log.
         KeyboardInterrupt: After one of the signals, once the tasks have stopped.
     """
+    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
     check_run(workflow, **options)
     with connect(
         workflow.directory, profile=profile, target=target, batch_options=batch_options, slots=jobs
@@ -126,6 +130,11 @@ def run_to_end(
                     starter.stop(partial(_notify_if_possible, follower))
                 raise
             starter.finish(run)
+        if workflow.function and (overrides := workflow.definition.definition.get(OVERRIDES_FIELD)):
+            calls = follower.retry(partial(list_all_tasks, connection.client, run.id))
+            warn_of_unused(
+                overrides, [call.name for call in calls if call.is_call and call.kind == "job"], are_calls=True
+            )
         if check and not summary.has_succeeded:
             raise summary.build_error()
         yield FinishedRun(connection, summary)
@@ -144,6 +153,7 @@ def start_detached(
     **options: Any,
 ) -> StartedRun:
     """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
+    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
     check_run(workflow, **options)
     with connect(
         workflow.directory, profile=profile, target=target, batch_options=batch_options, slots=jobs
@@ -168,6 +178,7 @@ def preview_run(
     **options: Any,
 ) -> DryRunView:
     """Return which tasks a new run would execute, and why. The `options` are those of `Client.dry_run`."""
+    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
     check_run(workflow, **options)
     with connect(
         workflow.directory, profile=profile, target=target, batch_options=batch_options, read_only=True

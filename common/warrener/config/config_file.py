@@ -325,7 +325,7 @@ def _locate_keys(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
 
 def _format_value(key: str, value: object, base: Path) -> str:
     """Convert a TOML value to the text of an environment variable, and make the paths in it absolute."""
-    if key == "target_config" and isinstance(value, dict):
+    if key in ("target_config", "overrides") and isinstance(value, dict):
         return json.dumps(value, default=str)
     items = value if isinstance(value, list) else [value]
     if not all(isinstance(item, (str, int, float)) for item in items):

@@ -102,6 +102,11 @@ class WorkerSettings(CommonSettings):
     """The name or path of Python 3.11 or newer on the hosts given by `WARRENER_OTHER_SITES`."""
     batch_options: str = ""
     """Additional command-line options for every batch submission, such as `--partition=long --account=chemistry`."""
+    overrides: str = ""
+    """The `resources`, `target_options` and `timeout` that replace those of jobs, by task name or `*` pattern.
+
+    Write a table in `warrener.toml`, or a JSON object in the variable. It applies to the workflows that a client loads.
+    """
     inherit_env: bool = False
     """Whether jobs inherit all environment variables, except those that start with `WARRENER_`.
 
@@ -240,15 +245,15 @@ class WorkerSettings(CommonSettings):
         parse_target_address(text := text or LOCAL_TYPE)
         return text
 
-    @field_validator("target_config")
+    @field_validator("target_config", "overrides")
     @classmethod
-    def _validate_target_config(cls, text: str) -> str:
+    def _validate_json_object(cls, text: str) -> str:
         try:
             values = json.loads(text or "{}")
         except ValueError as error:
             raise ValueError(f"this is not valid JSON: {error}") from None
         if not isinstance(values, dict):
-            raise ValueError('write a JSON object, such as {"image": "debian:12"}')  # noqa: TRY004
+            raise ValueError("write a JSON object, or a table in warrener.toml")  # noqa: TRY004
         return json.dumps(values, sort_keys=True) if values else ""  # The name of a target depends on this text.
 
     @field_validator("batch_options")

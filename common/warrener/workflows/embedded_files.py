@@ -31,7 +31,7 @@ class RecordingFileReader(ConfinedFileReader):
         return text
 
     def read_definition(self, name: str) -> str:
-        """Return the text of a sub-workflow's file. Like the workflow's own file, it is not recorded."""
+        """Return the text of a sub-workflow or an included file. Like the workflow's own file, it is not recorded."""
         return super().read(name)
 
 

@@ -10,6 +10,7 @@ so that `1.10` does not become `1.1`.
 
 A workflow can reference files in its directory. Their contents are embedded in the definition:
 
+    include: [mapping.yaml]               the file's tasks and parameters become the workflow's own
     workflows: {clean: clean.yaml}        the file is a sub-workflow
     conda: environment.yml                the file lists a job's packages, as it can for `pip`
 
@@ -20,6 +21,7 @@ workflow may be untrusted. `embedded_files.py` detects later edits.
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -27,7 +29,7 @@ from dataclasses import dataclass, field
 from io import StringIO
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import yaml
 
@@ -50,8 +52,8 @@ from warrener.workflows.sources import find_source_paths
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS
 from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener.workflows.spec.workflow import get_size_error
+from warrener.workflows.templates.compiler import iter_strings
 
-"""The `for_each` fields that refer to a file."""
 WorkflowLoader = Callable[[str], Json]
 
 
@@ -221,6 +223,9 @@ def load_workflow(
     if isinstance(path_or_text, Path):
         problems: list[ValidationProblem] = []
         directory = RecordingFileReader(path_or_text.parent)
+        if "include" in value:
+            includer = _Includer(directory, Path(name).parent, value, locate)
+            value, locate = includer.resolve(path_or_text), includer.locate
         value = inline_files(
             value, directory, lambda other: parse_yaml(directory.read_definition(other), other)[0], problems
         )
@@ -235,6 +240,85 @@ def load_workflow(
     if found := list(check(definition)):
         raise InvalidWorkflowError(format_problems(sort_problems(found, value), locate))
     return definition
+
+
+_INCLUDED_FIELDS = frozenset({"tasks", "params", "include", "workflow", "version", "description"})
+_PATH_PATTERN = re.compile(r"[\w./+-]+")
+_Locator = Callable[[JsonPath], str]
+
+
+class _Includer:
+    """Replaces a workflow's `include` with the tasks and parameters of those files, and records their origins."""
+
+    def __init__(self, reader: RecordingFileReader, shown_dir: Path, root: dict[str, Json], locate: _Locator) -> None:
+        self._reader, self._shown_dir, self._root, self._locate_in_root = reader, shown_dir, root, locate
+        self._sections: dict[str, dict[str, Json]] = {"params": {}, "tasks": {}}
+        self._origins: dict[JsonPath, _Locator] = {}
+        self._added: set[str] = set()
+
+    def resolve(self, file: Path) -> dict[str, Json]:
+        """Return the whole definition of the workflow in `file`, or raise `InvalidWorkflowError`."""
+        self._add(self._root, self._locate_in_root, {os.path.realpath(file): file.name})
+        own = {name: value for name, value in self._root.items() if name != "include"}
+        return own | {name: entries for name, entries in self._sections.items() if entries}
+
+    def locate(self, path: JsonPath) -> str:
+        """Format a field of the whole definition with the file and the line that it comes from."""
+        return self._origins.get(path[:2], self._locate_in_root)(path)
+
+    def _add(self, body: dict[str, Json], locate: _Locator, chain: dict[str, str]) -> None:
+        """Add a file after those that it includes. `chain` has the names of the open files, by their real paths."""
+        names = body.get("include", [])
+        if not isinstance(names, list) or not all(isinstance(name, str) and name.isprintable() for name in names):
+            _fail(locate(("include",)), "expected a list of files, such as [mapping.yaml]")
+        for section in self._sections:
+            if not isinstance(body.get(section, {}), dict):
+                _fail(locate((section,)), "expected a mapping of names")
+        for n, name in enumerate(names):
+            location, file = locate(("include", n)), os.path.realpath(self._reader.path / name)
+            if file in chain:
+                _fail(location, f"the files include each other: {' → '.join([*chain.values(), name])}; remove one")
+            if len(chain) > MAX_DEPTH:
+                _fail(location, f"nested more than {MAX_DEPTH} levels deep")
+            if file not in self._added:
+                self._added.add(file)
+                self._add(*self._read(name, location), chain | {file: name})
+        for section, entries in self._sections.items():
+            for name, value in body.get(section, {}).items():
+                path = (section, name)
+                if name in entries and section == "tasks":
+                    _fail(locate(path), f"another task has this name ({self.locate(path)}); rename one of them")
+                if entries.get(name, value) != value and name not in self._root.get("params", ()):
+                    advice = "declare it in the top-level workflow, which takes precedence"
+                    _fail(locate(path), f"this differs from another declaration ({self.locate(path)}); {advice}")
+                entries[name], self._origins[path] = value, locate
+
+    def _read(self, name: str, location: str) -> tuple[dict[str, Json], _Locator]:
+        shown = str(self._shown_dir / name)
+        try:
+            body, lines = parse_yaml(self._reader.read_definition(name), shown)
+        except UnreadableFileError as error:
+            _fail(location, str(error))
+        locate = build_locator(shown, lines)
+        if not isinstance(body, dict):
+            _fail(locate(()), "an included file must be a mapping with tasks:")
+        for other in sorted(body.keys() - _INCLUDED_FIELDS):
+            _fail(
+                locate((other,)), "an included file can add only tasks and params; move this to the top-level workflow"
+            )
+        # A script cannot be rewritten, so no path starts at the included file. Its author may expect that it does.
+        parent = os.path.relpath((self._reader.path / name).parent, self._reader.path)
+        for path, text in iter_strings(body, ()) if parent != "." else ():
+            for word in _PATH_PATTERN.findall(text) if path[-1] != "description" else ():
+                if "." in word and word[0] != "/" and os.path.isfile(self._reader.path / parent / word):  # noqa: PTH113
+                    beside = os.path.normpath(f"{parent}/{word}")
+                    advice = f"write {beside} if you mean that file, or else rename it"
+                    _fail(locate(path), f"{word} is relative to the top-level workflow, not to this file; {advice}")
+        return body, locate
+
+
+def _fail(location: str, message: str) -> NoReturn:
+    raise InvalidWorkflowError([f"{location}: {message}"])
 
 
 def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, Json]:

@@ -133,6 +133,9 @@ class UploadApi(ClientApiBase):
             dry_run: Whether to return the definition without uploading anything.
             on_progress: Receives messages for the user, if source files are uploaded.
         """
+        from warrener.client.overrides import add_overrides
+
+        workflow = await self._connection.run_blocking(partial(add_overrides, workflow, self._connection.configuration))
         definition, upload = workflow.definition.definition, workflow.package
         self._connection.expect_workflow()
         if not await self._is_directory_shared(definition, project):

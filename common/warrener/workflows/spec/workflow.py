@@ -43,6 +43,7 @@ from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.environment_tasks import add_environment_tasks
 from warrener.workflows.spec.notify import NotifySpec
+from warrener.workflows.spec.overrides import OVERRIDES_FIELD, JobOverrideSpec, apply_overrides
 from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
 from warrener.workflows.spec.schedule import Calendars, ScheduleSpec
 from warrener.workflows.spec.software import SOFTWARE_FIELDS, merge_software
@@ -160,6 +161,11 @@ _TaskDeclarations = Annotated[
 ]
 
 
+def _reject_include(_: Json) -> Json:
+    """Reject an `include` that the loader has not replaced with its tasks."""
+    raise ValueError("only a top-level workflow that is loaded from a file can include others; write the tasks here")
+
+
 class WorkflowFieldsSpec(SpecModel):
     """A set of tasks and the dependencies between them."""
 
@@ -187,6 +193,12 @@ class WorkflowFieldsSpec(SpecModel):
     """The digests of the embedded lists of packages, by their paths. The client sets this field."""
     selection: SkipJsonSchema[FileSelection | None] = None
     """Set by the client if it has reduced the workflow to the files that a user has asked for."""
+    overrides: SkipJsonSchema[dict[Annotated[str, Field(max_length=200)], JobOverrideSpec]] = Field(
+        default={}, max_length=200
+    )
+    """The setting of the same name. The client sets this field."""
+    include: Annotated[tuple[str, ...], AfterValidator(_reject_include)] = ()
+    """Files in the workflow's directory whose tasks and parameters are added to this workflow."""
     publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
     """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
     notify: NotifySpec | None = None
@@ -279,7 +291,9 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
         software = TaskKindSpecParser({}, problems).parse(TaskKind.ENV, software, ("defaults",)) or {}
     defaults = parse_defaults(({"task_class": header.task_class} if header.task_class else {}) | others, problems)
     default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
-    parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
+    overrides = raw_fields[OVERRIDES_FIELD] if header.overrides else {}
+    raw_tasks = {name: apply_overrides(overrides, name, task) for name, task in header.tasks.items()}
+    parser = TaskParser(defaults, raw_tasks, problems, frozenset(header.finally_tasks), groups, inherited)
     tasks = tuple(map(parser.parse, header.tasks))
     tasks += _build_publish_task(header, tasks, problems)
     tasks = assign_sites(tasks, header.site, problems)

@@ -17,6 +17,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.scheduling_policy import apply_task_classes
+from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
 from warrener.workflows.templates.compiler import estimate_parse_time_s
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
@@ -70,8 +71,9 @@ def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[D
     for call in calls:
         if call.name in tasks or "needs" in call.task or "for_each" in call.task or "workflow" in call.task:
             raise InvalidRequestError(f"calls: {call.name} is not a valid call")
+        fields = apply_overrides(definition.definition.get(OVERRIDES_FIELD, {}), call.name, call.task, is_call=True)
         one = WorkflowDefinition.parse(
-            {**header, "tasks": {"call": call.task}},
+            {**header, "tasks": {"call": fields}},
             locate=lambda path, name=call.name: format_path((name, *path[2:])),  # type: ignore[misc]
             add_converters=False,
         )

@@ -32,6 +32,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.generated_tasks import add_generated_tasks
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
 from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener_services.scheduler.lifecycle.admission import check_installation_support
 from warrener_services.scheduler.lifecycle.expansion import build_item_rows, build_task_row, get_parent_deadline
@@ -62,6 +63,7 @@ class CallAppender:
         self._rows, self._edges = dict[int, TaskRow](), list[DependencyEdge]()
         definition = json.loads(tick.runs.get_definition(run.digest) or "{}") | ({"code": code} if code else {})
         self._header = {name: definition[name] for name in SHARED_FIELDS if name in definition}
+        self._overrides = definition.get(OVERRIDES_FIELD, {})
         self._builders: dict[str, TaskRow] = {}
         self._plans: dict[str, list[TaskPlan]] = {}
 
@@ -118,6 +120,7 @@ class CallAppender:
         if unsupported := sorted(fields.keys() & _CONTROL_FIELDS):
             raise InvalidWorkflowError([f"a driver's task cannot have {unsupported[0]}; the driver decides what runs"])
         try:
+            fields = apply_overrides(self._overrides, name, fields, is_call=True)
             document = {**self._header, "tasks": {_CALL_NAME: fields}}
             definition = WorkflowDefinition.parse(document, locate=lambda path: format_path(path), add_converters=False)  # noqa: PLW0108 - it is not worth caching
             windows = list_run_windows(document) if "awaits" in fields else ()
