@@ -125,6 +125,16 @@ def test_hidden_script_behaves_as_in_plain_bash(lines):
     assert run(*hide_script(plain, "SCRIPT")) == run(plain, {})
 
 
+@pytest.mark.parametrize(
+    ("shebang", "line"),
+    [("", "printf {}"), (f"#!{sys.executable}", "print(end='{}')"), ("#!/usr/bin/env perl", "print '{}'")],
+)
+def test_hidden_script_can_be_longer_than_one_variable(shebang, line):
+    text = "".join(map(str, range(90_000)))
+    argv, env = hide_script(build_script_command(f"{shebang}\n{line.format(text)}"), "SCRIPT")
+    assert subprocess.check_output(argv, env=env, text=True) == text
+
+
 @pytest.mark.parametrize("shebang", ["", "#!/bin/sh", f"#!{sys.executable}", "#!/usr/bin/env perl"])
 def test_hidden_script_fails_without_its_variable(shebang):
     argv, _ = hide_script(build_script_command(f"{shebang}\n"), "SCRIPT")

@@ -13,6 +13,8 @@ POSIX_SHEBANG = "#!/bin/sh\n"
 """The first line of a script that keeps running after a command has failed."""
 
 STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
+_MAX_VARIABLE_CHARS = 32_000
+"""Linux allows 128 KiB for one variable, so a script that gathers thousands of files needs several."""
 _POSIX_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 _FIND_BASH = """\
 for bash in bash /bin/bash; do
@@ -85,16 +87,22 @@ def hide_script(argv: Sequence[str], variable: str) -> tuple[Sequence[str], dict
     if tuple(interpreter) != STRICT_BASH and not is_shebang:
         return argv, {}
     programs = [word.rpartition("/")[2] for word in interpreter]
+    starts = range(0, len(script) or 1, _MAX_VARIABLE_CHARS)
+    pieces = {f"{variable}{n or ''}": script[start : start + _MAX_VARIABLE_CHARS] for n, start in enumerate(starts)}
     # Without its variable, the script would be empty and would succeed.
-    expansion = f"${{{variable}?the script is lost, because its interpreter or setup has cleared the environment}}"
+    message, names = (
+        "the script is lost, because its interpreter or setup has cleared the environment",
+        " ".join(pieces),
+    )
+    expansion = "".join(f"${{{name}?{message}}}" for name in pieces)
     if not _POSIX_SHELLS.isdisjoint(programs):
-        argv = [*interpreter, f'eval "unset {variable}; {expansion}"']
+        argv = [*interpreter, f'eval "unset {names}; {expansion}"']
     elif any(name.startswith("python") for name in programs):
-        argv = [*interpreter, f"exec(__import__('os').environ.pop('{variable}'))"]
+        argv = [*interpreter, f"exec(''.join(map(__import__('os').environ.pop, {[*pieces]})))"]
     else:
-        loader = f': "{expansion}"; exec 9<<END\n${variable}\nEND\nunset {variable}; exec "$@" /dev/fd/9'
+        loader = f': "{expansion}"; exec 9<<END\n${"$".join(pieces)}\nEND\nunset {names}; exec "$@" /dev/fd/9'
         argv = ["/bin/sh", "-c", loader, "sh", *interpreter[:-1]]
-    return argv, {variable: script}
+    return argv, pieces
 
 
 def keep_exported_functions(argv: Sequence[str]) -> Sequence[str]:
