@@ -433,6 +433,7 @@ class KnownRun:
                 () if _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)) else self._planning_problems
             )
         yield from self._item_problems
+        yield from islice(self._find_conflicts(), 1)
         directory = self._definition.directory
         outputs = [
             (task.n, pattern)
@@ -466,9 +467,20 @@ class KnownRun:
             message = _describe_missing(name, directory, suggest=bool(origin) or location not in matched)
             yield ValidationProblem((*self._prefix, *location), f"{origin}: {message}" if origin else message)
 
+    def _find_conflicts(self) -> Iterator[ValidationProblem]:
+        """Yield a problem for each output of a row that another task may write at the same time."""
+        for task in (self.planned[n] for n in self.items if n not in self.optional):
+            for item in (item for item in self.items[task.n] if item.origin and not item.is_skipped):
+                for path in (path for path in item.outputs if "*" not in path):
+                    if writer := self._find_unordered_writer(task.n, path):
+                        message = (
+                            f"{item.origin}: '{writer}' may write {path} at the same time; rename one of the outputs"
+                        )
+                        yield ValidationProblem((*self._prefix, *task.spec_path, "outputs"), message)
+
     def _find_unordered_writer(self, n: int, name: str) -> str | None:
         """Return a task that writes a path at any time relative to this one. A cell alone creates no dependency."""
-        for writer in self._known_outputs.find(name):
+        for writer in (other for other in self._known_outputs.find(name) if other != n):
             if not any(
                 a in find_downstream({b}, lambda m: self.planned[m].needs) for a, b in ((writer, n), (n, writer))
             ):
@@ -478,13 +490,10 @@ class KnownRun:
     @cached_property
     def _known_outputs(self) -> OutputIndex:
         index = OutputIndex()
-        for task in self.templates:
-            paths = [
-                path for text in list_outputs(task) for path in self._parser.parse(text, None) if isinstance(path, str)
-            ]
-            index.add(
-                task.n, [*paths, *(p for item in self.items.get(task.n, ()) for p in item.outputs if "*" not in p)]
-            )
+        for task in (t for t in self.templates if t.n not in self.optional and not t.policy.is_finally):
+            paths = [path for text in list_outputs(task) for path in self._parser.parse(text, None)]
+            paths += (path for item in self.items.get(task.n, ()) if not item.is_skipped for path in item.outputs)
+            index.add(task.n, (path for path in paths if isinstance(path, str) and "*" not in path))
         return index
 
     def iter_publish_urls(self) -> Iterator[str]:

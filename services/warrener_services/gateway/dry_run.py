@@ -561,7 +561,8 @@ class _RunPredictor:
         prediction.writes = _list_written_paths(
             task.kind, spec["template"], None if isinstance(body, _Prediction) else body
         )
-        prediction.reads = () if isinstance(body, _Prediction) else _list_read_paths(task.kind, body)
+        if task.temporary_needs and not isinstance(body, _Prediction):
+            prediction.reads = _list_read_paths(task.kind, body)
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
         return self._add(prediction)
 

@@ -834,9 +834,10 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
     found: dict[str, Json] = {"outputs": task.for_each and [path.text for path in list_declared_paths(task, "outputs")]}
     if files.links or has_tables:
         texts = dict.fromkeys(path.text for path in inputs)
+        linked = {text for link in files.links for text in link.inputs}
         found |= {
             "links": [*map(list, files.links)],
-            "inputs": [text for text in texts if text in files.checked or {*rule.names} & {*list_variables(text)}],
+            "inputs": [text for text in texts if text in linked or {*rule.names} & {*list_variables(text)}],
             "checked": files.checked,
             "uses": list_free_names(task),
             "wildcards": [*rule.wildcards],

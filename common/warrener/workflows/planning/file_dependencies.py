@@ -609,7 +609,9 @@ class _EdgeBuilder:
         for writer, found in by_writer.items():
             is_map, is_followed = self._tasks[writer].for_each is not None, writer in result.followed
             same = [match for match in found if is_followed and match.is_same_item]
-            by_path = [m for m in found if m not in same and (self._varies(m) if is_map else m.read in optional)]
+            by_path = [
+                m for m in found if m not in same and (self._is_read_by_item(m) if is_map else m.read in optional)
+            ]
             if is_map and task.for_each and len(same) + len(by_path) == len(found):
                 result.by_item.add(writer)
             sources = [source for source in task.item_rule.sources if source.writer == writer]
@@ -632,11 +634,13 @@ class _EdgeBuilder:
         produced = _list_inputs(match for match in matches if match in linked and self._is_produced(match))
         result.checked = [text for text in produced if text in texts and text not in unlinked]
 
-    def _varies(self, match: _Match) -> bool:
+    def _is_read_by_item(self, match: _Match) -> bool:
         """Return whether the items that write an input can be found for each item of its reader, before it starts."""
         has_own_join = self._tasks[match.read.n].policy.join is not JoinMode.ALL_SUCCEEDED
         is_unknown = is_late(match.read.path.text) or is_late(match.written.path.text)
-        return bool(_list_item_sources(match.read.pattern)) and not has_own_join and not is_unknown
+        is_one_file = match.overlap is Overlap.POSSIBLE and "*" not in match.read.pattern and not match.read.is_listing
+        is_narrow = _list_item_sources(match.read.pattern) or (is_one_file and self._tasks[match.read.n].for_each)
+        return bool(is_narrow) and not has_own_join and not is_unknown
 
     def _is_optional(self, match: _Match) -> bool:
         """Return whether an input is an output that its job need not write."""

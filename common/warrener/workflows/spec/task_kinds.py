@@ -13,7 +13,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import timedelta
-from pathlib import PurePosixPath
 from typing import Annotated, Any, Final, Literal, Self
 
 from pydantic import (
@@ -276,9 +275,9 @@ def _check_relative_path(value: str) -> str:
         raise ValueError(
             "expected a path in the run directory, not a URL; to upload files, use publish or a stage task"
         )
-    if not value or PurePosixPath(value).is_absolute() or ".." in parts or "\0" in value:
+    if not value or value[0] == "/" or ".." in parts or "\0" in value:
         raise ValueError(f"{value[:80]!r} must be a relative path inside the run directory, without '..'")
-    if PurePosixPath(value) == PurePosixPath() or value.endswith(("/", "/.")):
+    if parts[-1] in ("", "."):
         raise ValueError(f"{value[:80]!r} is a directory; add the file name")
     return normalize_path(value)
 
