@@ -150,7 +150,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
 
 def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:
     (source := terminal.directory / "source").write_text("".join(f"photo-{n}.png\n" for n in range(1, 30_001)))
-    each = {"for_each": {"lines": "names", "made_by": "list", "batch": 15_000}, "argv": ["touch", "{{ item[0] }}"]}
+    each = {"needs": ["list"], "for_each": {"lines": "names", "batch": 15_000}, "argv": ["touch", "{{ item[0] }}"]}
     run = client.submit({"workflow": "listed", "tasks": {"list": {"shell": f"cp {source} names"}, "each": each}})
     assert run.wait(60).state == "succeeded"
     assert "2/2 done" in terminal.check_output("status", run.id)

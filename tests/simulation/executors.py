@@ -113,7 +113,7 @@ class ExecutionLog:
     def make_output(self, dispatch: Dispatch) -> dict[str, Any]:
         """Create an output that identifies this execution uniquely."""
         self.numbers += 1
-        if "read" in dispatch.body:
+        if "source" in dispatch.body:
             return make_item_page(dispatch)
         if token := dispatch.body.get("args", {}).get("token"):
             self.tokens.append(token)

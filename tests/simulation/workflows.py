@@ -90,7 +90,7 @@ def _generate_branch_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any
         task["handles_failure"] = rng.random() < 0.5 and any(need.get("on") in ("failed", "done") for need in needs)
     if "for_each" in task and needs and rng.random() < 0.5:  # The name of the simulated file is its number of lines.
         lines = len(task["for_each"].pop("over"))
-        task["for_each"] |= {"json_lines": str(lines), "made_by": rng.choice(needs)["task"]}
+        task["for_each"] |= {"json_lines": str(lines)}
     if rng.random() < 0.2:
         task["when"] = rng.choice([*states, "run.id > 'h'"])
     if rng.random() < 0.1:

@@ -49,9 +49,11 @@ def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
     The simulated file named N contains the numbers below N, and a page holds two of them.
     """
     request = ListingSpec.model_validate(dispatch.body)
-    lines, end = int(request.read), request.item_count + 2
-    following = ListingCursor(start_bytes=end, line=end + 1, version="1") if end < lines else None
-    return ListingPage(items=[*range(lines)][request.item_count : end], next=following).model_dump()
+    lines, end = int(request.source.files[0]), request.item_count + 2
+    following = ListingCursor(after=str(end), version="1") if end < lines else None
+    return ListingPage(
+        items=[[0, f"{n}\n"] for n in range(lines)][request.item_count : end], next=following
+    ).model_dump()
 
 
 def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -91,7 +93,7 @@ def _generate_item_source(rng: Random, needed: list[str]) -> dict[str, Any]:
     """Choose the source of a map's items: a literal list, or a file that one of its dependencies wrote."""
     items = rng.choice(ITEMS)
     if needed and rng.random() < 0.4:
-        return {"json_lines": str(len(items)), "made_by": rng.choice(needed)}
+        return {"json_lines": str(len(items))}
     return {"over": items}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any
@@ -11,6 +12,14 @@ LARGE_BYTES = 17 * 2**20
 _SIZES_BYTES = (0, 1, 300, 300, 300, 5_000, 300_000, 1_200_000)
 _MODES = (0o644, 0o644, 0o644, 0o600, 0o755, 0o444)
 _SAMPLE_NAMES = ("a", "b c", "d.1", "e", "f")
+_SHEET, _SHEET_SAMPLE_NAMES = "lanes.csv", ("wt", "wt_heat", "007", "NA", "b c")
+_FIRST_SEED_WITH_SHEET = 100
+_SHEET_FUNCTIONS = r"""
+rows() { tail -n +2 lanes.csv | tr -d '\r'; }
+distinct() { awk '!seen[$0]++'; }
+values() { rows | cut -d, -f"$1" | distinct; }
+files() { mapfile -t inputs < <(rows | awk -F, -v k="$2" "\$$1 == k \"\" { print $3 }" | distinct); }
+"""
 _SCRIPTS = {
     "scripts/sum.sh": 'source scripts/lib.sh\necho "$label" {n}\ncksum\n',
     "scripts/lib.sh": "label=lib{n}\n",
@@ -50,6 +59,9 @@ class Task:
         may_be_temporary: Whether the workflow would be valid with `is_temporary`.
         is_temporary: Whether the output is listed in `temporary`.
         version: A number that edits of the workflow change.
+        fields: Further fields of the task.
+        loop: For a task over the sample sheet, the bash loop that does the same. It sets the variables and `inputs`, and
+            calls `job`.
     """
 
     name: str
@@ -63,10 +75,17 @@ class Task:
     may_be_temporary: bool = True
     is_temporary: bool = False
     version: int = 1
+    fields: dict[str, Any] = field(default_factory=dict)
+    loop: str = ""
 
     @property
     def is_map(self) -> bool:
         return SAMPLE in self.output
+
+    @property
+    def has_switches(self) -> bool:
+        """Whether it is certain to have a job, if it is a map for each sample, and that job has one known output."""
+        return "chunk" not in self.output
 
     @property
     def script(self) -> str:
@@ -83,8 +102,12 @@ class Project:
         self.publish: list[str] = []
         self._edit_count = 0
         self._files, self._directories = ["ref/table.txt"], ["ref/", "data/"]
+        self._has_sheet = seed >= _FIRST_SEED_WITH_SHEET
+        self._names = _SHEET_SAMPLE_NAMES if self._has_sheet else _SAMPLE_NAMES
         self._create_sources()
-        for _ in range(self._random.randint(2, 3)):
+        if self._has_sheet:
+            self._add_sheet_tasks()
+        for _ in range(self._random.randint(2, 3) - 2 * self._has_sheet):
             self._add_step()
         self._choose_published(self.tasks)
 
@@ -104,6 +127,7 @@ class Project:
             debris = f"{task.output}debris" if task.output.endswith("/") else task.output
             fields = {
                 "for_each": "data/{sample}.txt" if task.has_for_each else None,
+                **task.fields,
                 "needs": task.needs,
                 "inputs": task.inputs,
                 "outputs": [task.output] if task.declares_output else None,
@@ -121,7 +145,9 @@ class Project:
         read = tuple(path.partition("{")[0] for task in self.tasks for path in (*task.inputs, *task.undeclared))
         path = random.choice([path for path in self.sources if path.startswith(read)] or ["ref/table.txt"])
         old = self.sources[path]
-        if path in _SCRIPTS:
+        if path == _SHEET:
+            new = self._draw_sheet()
+        elif path in _SCRIPTS:
             text = _SCRIPTS[path].format(
                 n=random.choice([n for n in range(3) if _SCRIPTS[path].format(n=n) != old.text])
             )
@@ -147,13 +173,15 @@ class Project:
     def edit_samples(self) -> str:
         """Add, remove or rename a sample, and return its path."""
         random, samples = self._random, self.samples
-        unused = [name for name in _SAMPLE_NAMES if name not in samples]
+        unused = [name for name in self._names if name not in samples]
         if unused and (len(samples) == 1 or random.random() < 0.4):
             self.sources[path := f"data/{random.choice(unused)}.txt"] = self._draw_source()
-            return path
-        removed = self.sources.pop(path := f"data/{random.choice(samples)}.txt")
-        if unused and random.random() < 0.3:
-            self.sources[f"data/{random.choice(unused)}.txt"] = removed
+        else:
+            removed = self.sources.pop(path := f"data/{random.choice(samples)}.txt")
+            if unused and random.random() < 0.3:
+                self.sources[f"data/{random.choice(unused)}.txt"] = removed
+        if self._has_sheet:
+            self.sources[_SHEET] = self._draw_sheet()
         return path
 
     def edit_workflow(self) -> str:
@@ -184,7 +212,7 @@ class Project:
 
     def _create_sources(self) -> None:
         random, sources = self._random, self.sources
-        samples = [f"data/{name}.txt" for name in random.sample(_SAMPLE_NAMES, random.randint(2, 3))]
+        samples = [f"data/{name}.txt" for name in random.sample(self._names, random.randint(2, 3))]
         for path in (*samples, "ref/table.txt", "ref/.hidden", "ref/sub dir/deep.txt", "ledger.txt"):
             sources[path] = self._draw_source()
         if random.random() < 0.2:
@@ -206,10 +234,76 @@ class Project:
             if not task.declares_output or any(each.output == task.output for each in later):
                 continue
             if not is_read or self._random.random() < 0.3:
-                self.publish.append(self._random.choice([root, f"{root}*.txt"]) if task.is_map else root)
+                self.publish.append(
+                    self._random.choice([root, f"{root}*.txt"]) if task.is_map and not task.loop else root
+                )
                 task.may_be_temporary = False
             else:
                 task.is_temporary = task.may_be_temporary and self._random.random() < 0.5
+
+    def _draw_sheet(self) -> Source:
+        random, rows = self._random, list[str]()
+        for sample in self.samples:
+            group, normal = random.choice("xy"), random.choice(self.samples)
+            for lane in random.sample(["1", "2", "10"], random.randint(1, 2)):
+                rows.append(f"{sample},{lane},{group},{normal},data/{sample}.txt,{random.choice(['', 'ledger.txt'])}")
+        random.shuffle(rows)
+        start, end = random.choice([("", "\n"), ("\ufeff", "\r\n")])
+        text = start + end.join(["sample,lane,group,normal,first,second", *rows, ""])
+        return Source(text, len(text.encode()), 0o644, self._draw_mtime())
+
+    def _add_sheet_tasks(self) -> None:
+        """Add tasks that gather lanes by sample, and some that scatter, split and regroup the samples."""
+        self.sources[_SHEET] = self._draw_sheet()
+        self._files.append("ledger.txt")
+
+        def add(name: str, inputs: str, output: str, loop: str, command: str = "", **fields: Any) -> None:
+            command = command or f"{{ cksum /dev/null [inputs]; echo $V; }} > {output}"
+            command, output, *paths = (re.sub(r"\[(\w+)]", r"{{ \1 }}", t) for t in (command, output, *inputs.split()))
+            read = [_SHEET, "data/", "ledger.txt", *fields.pop("tables", ())]
+            self.tasks.append(Task(name, command, output, paths, read, fields=fields, loop=_SHEET_FUNCTIONS + loop))
+
+        def for_samples(body: str) -> str:
+            return f"values 1 | while read -r sample; do {body}; done"
+
+        choices, path = self._random.sample(["group", "scatter", "split"], self._random.randint(1, 2)), "bam/[sample]"
+        if self._random.random() < 0.2:
+            loop = for_samples("""files 1 "$sample" '$5'; job""")
+            add("merge", "[first]", path, loop, for_each={"table": _SHEET, "group_by": "sample"})
+        else:
+            loop = 'rows | while IFS=, read -r sample lane _ _ first second; do inputs=("$first" $second); job; done'
+            add("align", "[first] [second]", "lanes/[sample]_[lane]", loop, for_each={"table": _SHEET})
+            add("merge", "lanes/[sample]_[lane]", path, for_samples("""files 1 "$sample" '"lanes/" $1 "_" $2'; job"""))
+        if "group" in choices:
+            add("pool", path, "pools/[group]", """for group in $(values 3); do files 3 $group '"bam/" $1'; job; done""")
+        if "scatter" in choices:
+            command = "{ echo contig; seq 10 -4 $((V % 2 * 4)); } > contigs.tsv"
+            self.tasks.append(Task("contigs", command, "contigs.tsv", ["ledger.txt"], may_be_temporary=False))
+            contigs, tables = "for contig in $(tail -n +2 contigs.tsv); do", ["contigs.tsv"]
+            loop = for_samples(f"""{contigs} files 1 "$sample" '"bam/" $4'; inputs+=("bam/$sample"); job; done""")
+            add(
+                "call",
+                f"bam/[normal] {path}",
+                "calls/[sample]/[contig]",
+                loop,
+                for_each={"table": tables},
+                tables=tables,
+            )
+            loop = for_samples(f'inputs=(); {contigs} inputs+=("calls/$sample/$contig"); done; job')
+            add("gather", "calls/[sample]/[contig]", path := "vcf/[sample]", loop, tables=tables)
+        if "split" in choices:
+            number = "$(($(cksum < [inputs] | cut -d' ' -f1) + V))"
+            command = f"n={number}; for i in $(seq 9 $((8 + n % 3))); do echo $n $i > chunks/[sample]/$i; done"
+            loop = for_samples(f'inputs=("{path.replace("[sample]", "$sample")}"); job')
+            add("split", path, "chunks/[sample]/{chunk}", loop, command)
+            chunks = 'for chunk in $(ls -v "chunks/$sample"); do'
+            command = f"if (({number} % 3)); then cksum [inputs] > counts/[sample]/[chunk]; fi"
+            loop = for_samples(f'{chunks} inputs=("chunks/$sample/$chunk"); job; done')
+            add("count", "chunks/[sample]/[chunk]", "counts/[sample]/[chunk]", loop, command, optional=True)
+            loop = for_samples('mapfile -t inputs < <(ls -vd "counts/$sample"/* 2>/dev/null); job')
+            add("total", "counts/[sample]/[chunk]", path := "totals/[sample]", loop)
+        add("report", path, "report.out", f"mapfile -t inputs < <(values 1 | sed 's|^|{path[:-8]}|'); job")
+        self._files.append("report.out")
 
     def _add_step(self) -> None:
         steps = [self._add_directory_reader, self._add_directory_writer, self._add_map] * 3

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shlex
 import shutil
 import stat
@@ -12,7 +13,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.reference.files.generator import SAMPLE, Project, Source
+from tests.reference.files.generator import SAMPLE, Project, Source, Task
 
 
 class FileState(NamedTuple):
@@ -61,6 +62,9 @@ def run_plain(project: Project, parent: Path) -> PlainResults:
         for path, source in project.sources.items():
             write_source(sources / path, source)
         for task in project.tasks:
+            if task.loop:
+                _run_loop(task, sources, outputs, work)
+                continue
             for sample in project.samples if task.is_map else [""]:
                 output = task.output.replace(SAMPLE, sample)
                 (work / output).parent.mkdir(parents=True)
@@ -74,6 +78,17 @@ def run_plain(project: Project, parent: Path) -> PlainResults:
         for pattern in project.publish:
             _copy(pattern, outputs, results)
         return PlainResults(read_tree(results), [str(path.relative_to(outputs)) for path in outputs.rglob("*")])
+
+
+def _run_loop(task: Task, sources: Path, outputs: Path, work: Path) -> None:
+    """Run all jobs of a task over the sample sheet in one directory."""
+    for root in filter(None, (path.partition("{")[0] for path in (*task.inputs, *task.undeclared))):
+        _copy(root, sources, work)
+        _copy(root, outputs, work)
+    job = re.sub(r"\{\{ (\w+) }}", r'"${\1[@]}"', f"mkdir -p ./{task.output.rpartition('/')[0]}\n{task.script}")
+    subprocess.run(["bash", "-euo", "pipefail", "-c", f"job() {{\n{job}}}\n{task.loop}"], cwd=work, check=True)
+    _copy(task.output.partition("{")[0], work, outputs)
+    shutil.rmtree(work)
 
 
 def _copy(pattern: str, source: Path, destination: Path) -> bool:

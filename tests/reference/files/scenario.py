@@ -8,6 +8,7 @@ is counted as a refusal. The scenario then does what a user would do, and a late
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import stat
@@ -20,7 +21,7 @@ from random import Random
 
 import yaml
 
-from tests.reference.files.generator import SAMPLE, Project, Source, Task
+from tests.reference.files.generator import Project, Source, Task
 from tests.reference.files.installation import Command, Installation
 from tests.reference.files.plain import read_tree, run_plain, write_source
 
@@ -159,7 +160,7 @@ class Scenario:
         """Edit a published file in place, or leave a file in the project where the outputs of a map belong."""
         maps = [task for task in self._project.tasks if task.is_map]
         if maps and self._random.random() < 0.5:
-            path = self._random.choice(maps).output.replace(SAMPLE, "leftover")
+            path = re.sub(r"\{+[^}]*}+", "leftover", self._random.choice(maps).output)
             self._other_files[path] = Source("leftover\n", 9, 0o644, 1_500_000_000)
             self._excuses[path] = "project file at an output's path"
         else:
@@ -258,7 +259,7 @@ class Scenario:
     @contextmanager
     def _set_switch(self, action: str) -> Iterator[None]:
         """Make one job fail or wait. Its command gets a new version, so that it cannot be cached."""
-        task = self._random.choice(self._project.tasks)
+        task = self._random.choice([task for task in self._project.tasks if task.has_switches])
         task.version = max(each.version for each in self._project.tasks) + 3 + self.counts["switch"] * 10
         self.counts["switch"] += 1
         self._save()

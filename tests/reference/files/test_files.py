@@ -26,8 +26,8 @@ def check_seeds(options: Options, seeds: Iterable[int]) -> None:
 
 
 def test_results_equal_those_of_plain_bash() -> None:
-    # File times and a killed command; an edit before `rerun`; an edited copy of a large input.
-    check_seeds(Options(), [13, 51, 60])
+    # File times and a killed command; an edit before `rerun`; a sample sheet.
+    check_seeds(Options(), [13, 51, 100])
 
 
 @pytest.mark.slow
@@ -43,4 +43,4 @@ def test_results_equal_those_of_plain_bash() -> None:
     ],
 )
 def test_results_equal_those_of_plain_bash_in_every_installation(options: Options) -> None:
-    check_seeds(options, range(3))
+    check_seeds(options, [0, 60, 101])

@@ -361,7 +361,7 @@ def test_temporary_takes_names_paths_or_true(temporary: Any, expected: list[str]
         ({}, step(["out/x"], "out/x"), {}, "'b' overwrites out/x"),
         ({}, step([], "in", needs=["a"]), {}, "'b' overwrites in"),
         ({"repeat": {"until": "output", "max": 2}}, None, {}, "with repeat cannot"),
-        ({}, {"argv": ["x"], "for_each": {"lines": "out/x", "made_by": "a"}}, {}, "items of 'b' cannot be temporary"),
+        ({}, {"argv": ["x"], "for_each": {"lines": "out/x"}}, {}, "items of 'b' cannot be temporary"),
     ],
 )
 def test_invalid_uses_are_rejected(fields: Any, other: Any, top: Any, message: str) -> None:

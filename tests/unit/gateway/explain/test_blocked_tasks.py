@@ -118,7 +118,7 @@ async def test_finished_run_explanation_mentions_pending_retry_command(
 async def test_map_over_file_refers_to_its_reader_task(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:
-    run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
+    run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names"}, needs=["a"])})
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
     assert f"warrener why '{run}/m[]'" in (await explain_task(run, "m", gateway)).explanation
@@ -126,7 +126,7 @@ async def test_map_over_file_refers_to_its_reader_task(
 
 
 def test_reader_task_of_map_is_not_counted_as_omitted(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names", "made_by": "a"})})
+    run = submit_run(harness, {"a": call(), "m": call(for_each={"lines": "names"}, needs=["a"])})
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
     assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 200)).omitted == 0

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
 from tests.support.staging import store_directory
 from tests.support.transfers import open_transfers
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
@@ -25,14 +25,13 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.map_items import MAX_ITEM_FILE_BYTES
+from warrener.workflows.planning.map_items import MAX_ITEM_FILE_BYTES, parse_item_chunk
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.scheduler.lifecycle import map_item_readers
 
 ITEM = {"args": {"x": "{{ item }}"}}
-FILE = {"lines": "names", "made_by": "list"}
+FILE = {"lines": "names"}
 TWO_PAGES = f"{'a' * 40_000}\n{'b' * 40_000}\n"
 
 
@@ -45,7 +44,11 @@ class MapReaderRun:
         harness.add_workers(self.stager)
 
     def begin(self, text: str, each: dict[str, Any] = FILE, closing: tuple[str, ...] = (), **tasks: Any) -> None:
-        tasks = {"list": call(), "each": call(for_each=each, **ITEM), **tasks}
+        tasks = {
+            "list": call(),
+            "each": tasks.pop("task", None) or call(for_each=each, needs=[] if closing else ["list"], **ITEM),
+            **tasks,
+        }
         self.run = submit_run(self.harness, tasks, params={"end": "mes"}, **{"finally": list(closing)})
         self.file = self.site.root / "outputs/names"
         self.file.parent.mkdir(parents=True)
@@ -69,7 +72,8 @@ class MapReaderRun:
     def read_all_pages(self) -> None:
         while self.states["each[]"] is TaskState.DISPATCHED:
             self.harness.deliver(self.read_page())
-        self.harness.advance(seconds=1)
+        for _ in range(20):  # A long list is built over several ticks.
+            self.harness.advance(seconds=0.05)
         self.harness.check_invariants()
 
     def send_command(self, what: CommandAction, **detail: Any) -> str | None:
@@ -81,11 +85,8 @@ class MapReaderRun:
         return self.harness.transact(lambda tx: tx.commands.list_audit_entries(self.run))[-1].problem
 
     def list_stored_items(self, n: int = 1) -> list[Any]:
-        ref = TaskRef(self.run, n)
-        parts = self.harness.transact(
-            lambda tx: [tx.maps.get_item_chunk(ref, first) for first in sorted(tx.maps.list_chunk_starts(ref))]
-        )
-        return [item for part in parts if part for item in json.loads(part.items)]
+        chunks = self.harness.transact(lambda tx: tx.maps.list_chunks(TaskRef(self.run, n)))
+        return [item.variables["item"] for chunk in chunks for item in parse_item_chunk(chunk.items)]
 
     def finish_and_assert_succeeded(self, *names: str) -> None:
         for name in names:
@@ -123,7 +124,7 @@ def reading(harness: SchedulerHarness, call_worker: FakeWorker, tmp_path: Path) 
 def test_each_line_becomes_item_that_other_maps_can_chain_to(
     reading: MapReaderRun, fields: dict[str, Any], text: str, items: list[Any]
 ) -> None:
-    reading.begin(text, {**fields, "made_by": "list"}, next=call(needs=[{"task": "each", "each": True}], **ITEM))
+    reading.begin(text, fields, next=call(needs=[{"task": "each", "each": True}], **ITEM))
     reading.read_all_pages()
     keys = items if items == ["a"] else range(len(items))
     names = [f"{task}[{key}]" for task in ("each", "next") for key in keys]
@@ -158,7 +159,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.harness.deliver(reading.read_page())
     reading.file.write_text("c")
     reading.read_all_pages()
-    reading.assert_failed("names: the file changed while it was being read")
+    reading.assert_failed("names changed while it was being read")
     reading.send_command("rerun")
     reading.read_all_pages()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (["c"], [])
@@ -169,14 +170,14 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
 @pytest.mark.parametrize(
     ("make", "description"),
     [
-        (lambda _: None, "no upstream task has this file"),
-        (Path.mkdir, "no upstream task has this file"),
-        (lambda file: file.symlink_to("names"), "no upstream task has this file"),
-        (lambda file: (file.touch(), os.truncate(file, MAX_ITEM_FILE_BYTES + 1)), "bytes, and the maximum is"),
-        (lambda file: file.write_text("1" * 70_000), "line 1 has more than"),
-        (lambda file: file.write_bytes(b'1\n\n"\xff"'), "line 3 is not JSON"),
-        (lambda file: file.write_text("1e999"), "line 1 is not JSON"),
-        (lambda file: file.write_text("[" * 9_000 + "]" * 9_000), "line 1 is not JSON"),
+        (lambda _: None, "no upstream task has written"),
+        (Path.mkdir, "no upstream task has written"),
+        (lambda file: file.symlink_to("names"), "no upstream task has written"),
+        (lambda file: (file.touch(), os.truncate(file, MAX_ITEM_FILE_BYTES + 1)), "bytes; split it"),
+        (lambda file: file.write_text("1" * 70_000), "names:1: the line is not JSON"),
+        (lambda file: file.write_bytes(b'1\n\n"\xff"'), "names:3: this is not text in UTF-8"),
+        (lambda file: file.write_text("1e999"), "names:1: the line is not JSON"),
+        (lambda file: file.write_text("[" * 9_000 + "]" * 9_000), "names:1: the line is not JSON"),
         (lambda file: file.write_text("1\n" * 100_001), "more than 100,000 lines; raise max_items"),
         (lambda file: file.write_text("1\n1"), "the same key"),
     ],
@@ -185,7 +186,7 @@ def test_malicious_file_fails_map_before_any_item_starts(
     reading: MapReaderRun, make: Callable[[Path], object], description: str
 ) -> None:
     follower = call(needs=[{"task": "each", "each": True}])
-    reading.begin("", {"json_lines": "names", "made_by": "list", "key": "item", "tolerate": "100%"}, next=follower)
+    reading.begin("", {"json_lines": "names", "key": "item", "tolerate": "100%"}, next=follower)
     reading.file.unlink()
     make(reading.file)
     reading.read_all_pages()
@@ -193,19 +194,34 @@ def test_malicious_file_fails_map_before_any_item_starts(
     assert reading.states["next"] is TaskState.UPSTREAM_FAILED
 
 
-def test_templated_path_cannot_escape_run_directory(reading: MapReaderRun) -> None:
-    reading.begin("", {**FILE, "lines": "{{ '..' }}/names"})
-    reading.assert_failed("in the run's directory")
+def test_templated_path_is_checked_when_it_is_rendered(reading: MapReaderRun) -> None:
+    reading.begin("", {**FILE, "lines": "a/{{ '..' }}/../names"})
+    reading.assert_failed("must name a file")
 
 
-@pytest.mark.parametrize("output", [None, {"items": 1, "next": None}, {"items": [], "next": {}}])
+@pytest.mark.parametrize(
+    "output", [None, {"items": 1, "next": None}, {"items": [], "next": {}}, {"items": [1], "next": None}]
+)
 def test_malformed_reader_output_fails_map(reading: MapReaderRun, harness: SchedulerHarness, output: Any) -> None:
     reading.begin("")
     harness.deliver(
         reading.stager.report(harness.grant(reading.stager, harness.last_dispatch("each[]")), output=output)
     )
     harness.advance(seconds=1)
-    reading.assert_failed("did not return a valid list of lines")
+    reading.assert_failed("did not return a valid page")
+
+
+def test_file_outside_the_allowed_directories_is_not_read(reading: MapReaderRun) -> None:
+    reading.begin("", {"table": "/etc/passwd"})
+    reading.read_all_pages()
+    reading.assert_failed("WARRENER_STAGE_ROOTS")
+
+
+def test_missing_input_in_generated_table_is_reported_before_any_item(reading: MapReaderRun) -> None:
+    each = job(for_each={"table": "names"}, needs=["list"], inputs="{{ file }}")
+    reading.begin("file\nnames\nnone\n", task=each)
+    reading.read_all_pages()
+    reading.assert_failed("names:3: none does not exist")
 
 
 def test_skipped_map_reads_nothing(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -239,24 +255,17 @@ def test_partly_read_file_fails_map_even_if_reader_is_marked_succeeded(reading: 
 @pytest.mark.parametrize(
     ("each", "description"),
     [
-        ({**FILE, "made_by": "lsit"}, "made_by: there is no task 'lsit'; did you mean 'list'"),
-        ({**FILE, "made_by": "each"}, "dependency cycle"),
-        ({**FILE, "lines": "/etc/passwd"}, "inside the run directory"),
-        ({**FILE, "lines": "{{ params.no }}"}, "no such parameter"),
-        ({**FILE, "over": [1]}, "made_by requires exactly one of"),
-        ({**FILE, "json_lines": "x"}, "made_by requires exactly one of"),
-        ({"made_by": "list"}, "made_by requires exactly one of"),
+        ({"lines": "a/../../b"}, "must name a file"),
+        ({"table": "*.csv"}, "expected the path of one file"),
+        ({"lines": "{{ params.no }}"}, "no such parameter"),
+        ({**FILE, "over": [1]}, "set exactly one of"),
+        ({**FILE, "table": "x"}, "set exactly one of"),
+        ({**FILE, "group_by": "x"}, "group the rows of a table"),
     ],
 )
 def test_invalid_item_source_is_rejected_at_submission(each: dict[str, Any], description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"list": call(), "each": call(for_each=each)}})
-
-
-def test_client_does_not_read_item_file_written_by_task(tmp_path: Path) -> None:
-    workflow = {"workflow": "w", "tasks": {"list": call(), "each": call(for_each=FILE)}}
-    (tmp_path / "w.yaml").write_text(json.dumps(workflow))
-    assert load_workflow(tmp_path / "w.yaml").definition["tasks"] == workflow["tasks"]
 
 
 def test_rerun_keeps_item_list_unless_fresh_items_are_requested(
@@ -302,7 +311,7 @@ def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) 
 
 
 def test_maps_that_start_together_each_have_own_reader(reading: MapReaderRun) -> None:
-    reading.begin("a", other=call(for_each=FILE), third=call(for_each="[tasks.list.output]"))
+    reading.begin("a", other=call(for_each=FILE, needs=["list"]), third=call(for_each="[tasks.list.output]"))
     reading.read_all_pages()
     assert {"each[]", "each[a]", "other[]", "third[na]"} <= reading.states.keys()
 
@@ -325,5 +334,5 @@ def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkey
     reading.begin("a")
     for _ in range(3):
         grant = reading.harness.grant(reading.stager, reading.harness.last_dispatch("each[]"))
-        reading.harness.deliver(reading.stager.report(grant, output={"items": [1], "next": {}}))
+        reading.harness.deliver(reading.stager.report(grant, output={"items": [[0, "a"]], "next": {}}))
     assert reading.states["each[]"] is TaskState.FAILED

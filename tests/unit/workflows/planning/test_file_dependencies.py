@@ -113,7 +113,7 @@ def test_edges_follow_the_parameters_of_the_run() -> None:
     ({"a": job("", "m/<s>.bam", for_each=GLOB), "b": job("m/control.bam")}, {"a>b"}),
     ({"a": job("config.txt", "x.csv"), "b": job("x.csv", "<s>.txt", for_each=GLOB)}, {"a>b"}),
     ({"a": job("data/", "x"), "b": job("x", "data/clean.csv")}, {"a>b"}),
-    ({"a": job("g.txt", "<s>.csv", for_each=GLOB), "b": job("h.csv", "<t>.txt", for_each="o/{t}")}, {"a>b"}),
+    ({"a": job("g.txt", "<s>.csv", for_each=GLOB), "b": job("h.csv", "<t>.txt", for_each="o/{t}")}, {"a>b each"}),
     ({"a": job("x"), "m": job(needs=["a"]), "b": job("", "x", needs=["m"])}, {"a>m", "m>b"}),
     ({"a": job("", "x"), "m": job(needs=["a"]), "b": job("x", needs=["m"])}, {"a>m", "m>b"}),
     (
@@ -130,19 +130,20 @@ def test_possible_overlap_is_an_edge_unless_the_tasks_are_ordered_otherwise(task
 
 @pytest.mark.parametrize(("reader", "expected"), [
     (job("m/<s>.bam"), "a>b each"), (job("m/<s>.*"), "a>b each"), (job("m/<s>.bam", for_each=GLOB), "a>b each"),
-    (job("m/<s>.bam,m/*.bam"), "a>b"), (job("m/<s>.bam,m/control.bam"), "a>b"), (job("m/<s>.bam", needs=["a"]), "a>b"),
-    (job("m/", needs=[{"task": "a", "each": True}]), "a>b"), (job("m/<s>.bam", for_each="other/{s}.txt"), "a>b"),
+    (job("m/<s>.bam,m/*.bam"), "a>b"), (job("m/<s>.bam,m/control.bam"), "a>b each"),
+    (job("m/<s>.bam", needs=["a"]), "a>b"),
+    (job("m/", needs=[{"task": "a", "each": True}]), "a>b"), (job("m/<s>.bam", for_each="other/{s}.txt"), "a>b each"),
     (job("m/<s>.bam", env={"X": "{{ tasks.a.output }}"}), "a>b each"),
     (job("m/<s>.bam", for_each=GLOB, env={"X": "{{ tasks.a.output }}"}), "a>b"),
 ])  # fmt: skip
-def test_map_is_followed_item_by_item_only_if_no_other_item_is_read(reader: dict[str, Any], expected: str) -> None:
+def test_map_waits_for_single_items_unless_it_needs_all(reader: dict[str, Any], expected: str) -> None:
     assert edges({"a": job("", "m/<s>.bam", for_each=GLOB), "b": reader}) == {expected}
 
 
-def test_reader_of_a_group_of_items_waits_for_the_whole_map() -> None:
+def test_reader_of_a_group_of_items_waits_only_for_those() -> None:
     glob = "data/{s}_{lane}.fastq"
     tasks = {"a": job("", "m/<s>_<lane>.bam", for_each=glob), "b": job("m/<s>_*.bam", for_each=glob)}
-    assert edges(tasks) == {"a>b"}
+    assert edges(tasks) == {"a>b each"}
 
 
 def test_writers_that_may_be_skipped_get_tolerant_edges() -> None:
@@ -183,8 +184,8 @@ def test_reader_of_a_generated_file_must_wait_for_the_generator() -> None:
         "tasks.b.inputs[0]: n/{{ s }}.bam uses an item variable, but the task has no for_each",
     ),
     (
-        {"a": job("", "<item>.x", for_each=[1]), "b": job("", "<item>.x", for_each=[2]), "c": job("<item>.x")},
-        "tasks.c.inputs[0]: the task would run for the items of both 'a' and 'b'",
+        {"a": job(for_each=[1]), "b": job(for_each=[2]), "c": job(needs=[{"task": t, "each": True} for t in "ab"])},
+        "tasks.c.needs: the task would run for the items of both 'a' and 'b'",
     ),
     ({"a": job(for_each="data/**/*.x")}, "tasks.a.for_each: ** is not supported"),
     ({"a": job(for_each="data/{a,b}/*.x")}, "tasks.a.for_each: braces in a glob must enclose"),

@@ -6,18 +6,19 @@ from typing import Any
 
 import pytest
 
-from warrener.workflows.planning.map_items import resolve_items
+from warrener.workflows.planning.map_items import iter_items, resolve_values
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 
 DIGITS = list(range(10))
 
 
 def items(**fields: Any) -> list[Any]:
-    return resolve_items(
+    fields, context, budget = (
         {"as": "item", "max_items": 1_000_000, **fields},
         {"params": {"long": [1] * 1_000}},
-        TemplateOutputBudget(TemplateCostBudget()),
+        TemplateCostBudget(),
     )
+    return [*iter_items(fields, resolve_values(fields, context, TemplateOutputBudget(budget)), context, budget)]
 
 
 @pytest.mark.parametrize(

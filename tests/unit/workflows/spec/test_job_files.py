@@ -14,6 +14,7 @@ from jsonschema import Draft202012Validator
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.planning.unresolved_spec import build_item_spec, resolve_spec
 from warrener.workflows.spec.json_schema import build_json_schema
@@ -104,7 +105,9 @@ def test_value_is_rendered_once_in_every_phase() -> None:
         plan(build_job("params.x"), x=value).spec,
         resolve(plan(build_job("tasks.up.output")).spec, value),
         resolve(plan(build_job("params.x if attempt else ''"), x=value).spec),
-        resolve(build_item_spec(plan(build_job("item", for_each="params.x"), x=[value]).spec, value)),
+        resolve(
+            build_item_spec(plan(build_job("item", for_each="params.x"), x=[value]).spec, MapItem("0", {"item": value}))
+        ),
     ]
     quoted = "'{{ run.id }} it'\\''s'"
     assert [(spec["argv"][-1], spec["inputs"]) for spec in specs] == [(f"ls {quoted} {quoted}", [value])] * 4

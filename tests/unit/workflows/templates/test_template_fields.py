@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,8 +11,6 @@ from pydantic.json_schema import SkipJsonSchema
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
-from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflows.loader import inline_files
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
@@ -53,7 +49,7 @@ TASKS: dict[str, Any] = {
         "together": {"with": "job", "by": "host"},
         "needs": ["job"],
     },
-    "function": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"]},
+    "function": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"], "optional": ["t"]},
     "timed": call(
         timeout="1h",
         lease="1m",
@@ -81,7 +77,8 @@ TASKS: dict[str, Any] = {
     ),
     "list": call(for_each=["a", {"a": "a"}]),
     "matrix": call(for_each={"matrix": {"a": ["a"]}, "include": [{"a": "b"}], "exclude": [{"a": "c"}], "key": "item"}),
-    "file": call(for_each={"lines": "a", "made_by": "job", "as": "line", "tolerate": "5%", "on_failure": "wait"}),
+    "table": call(for_each={"table": ["a"], "group_by": ["b"]}),
+    "file": call(for_each={"lines": "a", "as": "line", "tolerate": "5%", "on_failure": "wait"}),
     "by-value": {"switch": {"on": "params.p", "cases": {"a": "one"}, "default": "two"}},
     "by-rule": {"switch": {"cases": {"params.p == 'a'": "one"}}},
     "joins": call(needs=[{"task": "by-value", "case": "one"}, {"task": "list", "on": "done"}], join="any"),
@@ -205,12 +202,3 @@ def items_of(events_harness: EventsHarness, for_each: Any, output: Any = None) -
 )
 def test_inline_map_items_are_rendered_but_data_is_not(for_each: Any, items: list[Any]) -> None:
     assert items_of(EventsHarness(), for_each, output=["{{ run.id }}"]) == items
-
-
-def test_lines_of_file_are_not_rendered(tmp_path: Path) -> None:
-    items = ["{{ params.day }}", {"{{ params.day }}": "{{"}]
-    (tmp_path / "items").write_text("\n".join(map(json.dumps, items)))
-    definition = inline_files(
-        {"tasks": {"a": {"for_each": {"json_lines": "items"}}}}, ConfinedFileReader(tmp_path), json.loads, []
-    )
-    assert items_of(EventsHarness(), definition["tasks"]["a"]["for_each"]) == items

@@ -1,0 +1,95 @@
+"""Tests for reading tables, and for the mistakes in them that are reported before a run."""
+
+from __future__ import annotations
+
+import csv
+import json
+import sqlite3
+from contextlib import closing
+from io import StringIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.tables import Table, join_tables, parse_table
+from warrener.workflows.sources import KnownRun, find_missing_inputs
+
+ALIGN = {"for_each": {"table": "s.csv"}, "inputs": "{{ fq }}", "outputs": "out/{{ sample }}_{{ lane }}.bam"}
+MERGE = {"inputs": ALIGN["outputs"], "outputs": "bam/{{ sample }}"}
+HEADER = "sample,lane,fq\n"
+
+
+def to_table(rows: list[Any], delimiter: str = ",") -> Table:
+    csv.writer(text := StringIO(), delimiter=delimiter).writerows(rows)
+    return parse_table("t", text.getvalue())
+
+
+@given(st.lists(st.tuples(st.sampled_from(["007", "NA", "1e3"]), st.text(',;\t"\r\n #ü1'))), st.sampled_from(",;\t"))
+def test_cells_are_read_as_they_were_written(rows: list[tuple[str, str]], delimiter: str) -> None:
+    assert [(row.cells["a"], row.cells["b"]) for row in to_table(["ab", *rows], delimiter).rows] == rows
+
+
+@given(
+    *[st.lists(st.tuples(st.sampled_from("12"), st.sampled_from("12")), max_size=4)] * 2,
+    st.sampled_from(["cd", "bc", "ba"]),
+)
+def test_join_equals_that_of_sqlite(left: list[Any], right: list[Any], columns: str) -> None:
+    right = [*right, *((b, a) for a, b in left)]
+    with closing(sqlite3.connect(":memory:")) as db:
+        for name, names, rows in (("l", "ab", left), ("r", columns, right)):
+            db.execute(f"create table {name} ({','.join(names)})").executemany(
+                f"insert into {name} values (?, ?)", rows
+            )
+        expected = db.execute("select * from l natural join r order by l.rowid, r.rowid").fetchall()
+    assert [
+        (*row.cells.values(),) for row in join_tables(to_table(["ab", *left]), to_table([columns, *right])).rows
+    ] == expected
+
+
+def save(directory: Path, sheet: bytes, tasks: dict[str, Any]) -> Path:
+    jobs = {name: {"shell": "true", **task} for name, task in ({"align": ALIGN} | tasks).items()}
+    files = {"a.fq": b"", "b.fq": b"", "s.csv": sheet, "p.csv": b"sample\nA\nB\n"}
+    for name, data in (files | {"w.yaml": json.dumps({"workflow": "w", "tasks": jobs}).encode()}).items():
+        (directory / name).write_bytes(data)
+    return directory / "w.yaml"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_sheet_from_excel_names_its_items(tmp_path: Path, encoding: str) -> None:
+    sheet = "sample,lane,fq,run,\r\n007,1,a.fq,x,\r\nNA,01,a.fq,y,\r\n,,,,\r\n".encode(encoding)
+    run = KnownRun(load_workflow(save(tmp_path, sheet, {})), {}, (), is_preceded=False)
+    assert [(item.key, item.variables["item"]["run"], "run" in item.variables) for item in run.items[0]] == [
+        ("007,1", "x", False),
+        ("NA,01", "y", False),
+    ]
+
+
+@pytest.mark.parametrize(("rows", "tasks", "expected"), [
+    ("A,1,a.fq\n\nA,1,b.fq", {}, "s.csv:4: duplicate key: s.csv:2 also has sample 'A' and lane '1'"),
+    ("A_1,1,a.fq\nA,1_1,a.fq", {}, "s.csv:3: the items with sample 'A' and lane '1_1' and with sample 'A_1'"),
+    ("A,1,a.fq\nB,1", {}, "s.csv:3: the header has 3 cells, but this row has 2"),
+    ('A,1,"a.fq\nB,1,b.fq', {}, "s.csv:2: the row cannot be parsed"),
+    ("A,1,a.fq\nB,1,c.fq", {}, "s.csv:3: c.fq does not exist"),
+    ("A,1,", {}, "s.csv:2: the cell fq is empty"),
+    (",1,a.fq", {}, "s.csv:2: the cell sample, '', is empty"),
+    ("A ,1,a.fq", {}, "s.csv:2: the cell sample, 'A ', starts or ends with a space"),
+    ("A,1,*.fq", {}, "s.csv:2: the cell fq, '*.fq', has *"),
+    ("../../A,1,a.fq", {}, "s.csv:2: the output out/../../A_1.bam would be outside the run"),
+    ("A,1,a.fq", {"m": MERGE | {"shell": "echo {{ smaple }}"}}, "s.csv:1: the task uses smaple, but has no such"),
+    ("A,1,a.fq\nA,2,b.fq", {"m": MERGE | {"shell": "echo {{ fq }}"}}, "s.csv:3: the task uses one fq for all"),
+    ("A,1,a.fq", {"m": MERGE | {"for_each": {"table": "p.csv"}}}, "p.csv:3: no item of align has sample 'B'"),
+    ("A,1,a.fq", {"m": MERGE, "n": {"for_each": {"table": "p.csv"}, "inputs": "bam/{{ sample }}"}},
+     "p.csv:3: no item of m writes bam/B"),
+    ("C,1,a.fq", {"m": {"for_each": {"table": ["s.csv", "p.csv"]}}}, "s.csv:2: no row of p.csv has sample 'C'"),
+    ("A,1,a.fq\nA_x,1,a.fq", {"m": MERGE | {"inputs": "out/{{ sample }}_*.bam"}},
+     "s.csv:2: out/A_*.bam also matches the output of align[A_x,1]"),
+    ("A,1,a.fq", {"m": {"outputs": "a.fq"}}, "s.csv:2: a.fq is an output of 'm'; to wait for it, add needs: [m]"),
+    ("A,1,a.fq", {"m": {"outputs": "out/A_1.bam"}}, "s.csv:2: 'm' may write out/A_1.bam at the same time"),
+])  # fmt: skip
+def test_mistake_is_reported_with_the_line(tmp_path: Path, rows: str, tasks: dict[str, Any], expected: str) -> None:
+    [problem] = find_missing_inputs(load_workflow(save(tmp_path, (HEADER + rows).encode(), tasks)), {})
+    assert problem.message.startswith(expected)
