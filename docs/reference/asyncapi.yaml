@@ -1696,6 +1696,10 @@ components:
           default: false
           title: Is Confined
           type: boolean
+        check_inputs:
+          default: false
+          title: Check Inputs
+          type: boolean
         isolated:
           default: false
           title: Isolated
@@ -3774,6 +3778,10 @@ components:
         force:
           default: false
           title: Force
+          type: boolean
+        check_inputs:
+          default: false
+          title: Check Inputs
           type: boolean
         max_parallel:
           anyOf:

@@ -103,6 +103,15 @@ def test_job_on_an_ssh_host_gets_its_objects(bucket, sshd, tmp_path):
     assert bucket.read("results/out/b.txt") == b"br"
 
 
+def test_object_brings_its_companions(terminal, bucket):
+    for key in ("g.fa", "g.fa.fai", "g.fasta", "g.fa.d/x"):
+        bucket.write(key, b"x")
+    task = f"{{inputs: '{bucket.url}/g.fa', outputs: seen, shell: 'ls s3/* > seen'}}"
+    (terminal.directory / "index.yaml").write_text(f"{{workflow: index, publish: [seen], tasks: {{t: {task}}}}}")
+    run(terminal, "index.yaml")
+    assert (terminal.directory / "results/seen").read_text() == "g.fa\ng.fa.fai\n"
+
+
 def test_sensor_and_stage_tasks(terminal, bucket):
     for name in ("a %41?#.txt", "b.txt", "c.csv"):
         bucket.write(f"in/{name}", b"x")

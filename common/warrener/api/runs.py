@@ -157,6 +157,9 @@ class RunRequest(RequestModel):
     force: bool = Field(
         default=False, description="Run every task even if its result is cached, and replace that result."
     )
+    check_inputs: bool = Field(
+        default=False, description="Trace local jobs, and fail those that use undeclared files. This implies `force`."
+    )
     logical_time: UtcDatetime | None = Field(
         default=None, description="The point in time that the run is about, such as the day whose data it processes."
     )

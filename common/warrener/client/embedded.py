@@ -38,6 +38,7 @@ class Connection:
         target: The name of the target for new runs, or `None` to let the server decide.
         is_target_chosen: Whether the user has asked for that target, with a flag or a setting.
         target_description: The address and the batch options behind `target`, for messages, if they are known.
+        check_inputs: The setting of that name, which is the default for new runs.
     """
 
     client: Client
@@ -47,6 +48,7 @@ class Connection:
     target: str | None = None
     is_target_chosen: bool = False
     target_description: str = ""
+    check_inputs: bool = False
 
     def supply_env(self, run: str) -> None:
         """Let a run continue with this process's environment variables, if a local server has lost the run's own."""
@@ -107,8 +109,9 @@ def connect(
             if session is None:
                 name = _choose_shared_target(configuration, target, batch_options)
                 yield Connection(
-                    client, is_embedded=False, state_dir=None, _session=None, target=name, is_target_chosen=bool(name)
-                )
+                    client, is_embedded=False, state_dir=None, _session=None, target=name, is_target_chosen=bool(name),
+                    check_inputs=settings.check_inputs,
+                )  # fmt: skip
                 return
             settings = apply_target_flags(settings, target, batch_options)
             session.get_gateway()
@@ -119,7 +122,16 @@ def connect(
             if keep_running:
                 session.keep_running()
             description = describe_target(settings.target, settings.batch_options)
-            yield Connection(client, session.is_embedded, session.state_dir, session, name, is_chosen, description)
+            yield Connection(
+                client,
+                session.is_embedded,
+                session.state_dir,
+                session,
+                name,
+                is_chosen,
+                description,
+                settings.check_inputs,
+            )
     finally:
         if session is not None:
             session.close(wait=not _is_second_interrupt(sys.exception()))

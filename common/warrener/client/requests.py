@@ -170,6 +170,8 @@ def serialize_run(run: RunRequest) -> str:
         fields["target"] = run.target
     if run.force:
         fields["force"] = True
+    if run.check_inputs:
+        fields["check_inputs"] = True
     if run.tags:
         fields["tags"] = run.tags
     if run.note:

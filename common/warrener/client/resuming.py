@@ -181,6 +181,7 @@ class RunStarter:
             workflow.definition.digest,
             workflow.params,
             options.get("logical_time"),
+            bool(options.get("check_inputs")),
             options.get("project") or (self._identity and self._identity.project),
         )
         project = state_dir.parent.resolve()
@@ -206,6 +207,7 @@ class RunStarter:
             force: Whether to submit a new run that does not use the cache, in any case.
             detach: Whether the run is to continue without this command.
         """
+        force = force or bool(self._options.get("check_inputs"))
         if destination := find_publish_url(self._workflow.definition, self._workflow.params):
             from warrener.client.publish_bucket import check_publish_bucket
 

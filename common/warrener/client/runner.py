@@ -184,6 +184,7 @@ def preview_run(
         workflow.directory, profile=profile, target=target, batch_options=batch_options, read_only=True
     ) as connection:
         definition = connection.client.upload_workflow(workflow, project=options.get("project"))
+        options.setdefault("check_inputs", connection.check_inputs)
         predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)
         if workflow.function is None:
             return predict()
@@ -218,7 +219,7 @@ def _create_starter(
         follower,
         workflow,
         state_dir,
-        options,
+        {"check_inputs": connection.check_inputs} | options,
         is_target_chosen=connection.is_target_chosen,
         target_description=connection.target_description,
         supply_env=connection.supply_env,

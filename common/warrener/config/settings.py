@@ -107,6 +107,8 @@ class WorkerSettings(CommonSettings):
 
     Write a table in `warrener.toml`, or a JSON object in the variable. It applies to the workflows that a client loads.
     """
+    check_inputs: bool = False
+    """Whether `warrener run` and `my_workflow.run()` behave as with `--check-inputs`. Servers ignore this."""
     inherit_env: bool = False
     """Whether jobs inherit all environment variables, except those that start with `WARRENER_`.
 

@@ -251,7 +251,7 @@ _RUN_EDITS = (
             ("paused_at",),
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
-            ("force", "trigger_chain", "target", "submitted_by", "continues", "repeated_tasks"),
+            ("force", "check_inputs", "trigger_chain", "target", "submitted_by", "continues", "repeated_tasks"),
             ("env_id", "waits_for_env"),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,

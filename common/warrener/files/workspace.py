@@ -7,6 +7,7 @@
     <site>/work/<attempt>/linked/     a second link to each linked input, to check it even if the job has removed it
     <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
     <site>/work/<attempt>/inputs      the paths of the inputs, which the runner checks before it starts the job
+    <site>/work/<attempt>/trace.*     with `--check-inputs`, what `strace` has recorded for each of its commands
     <site>/work/<attempt>/oldest      an empty file that any purge by age deletes, because its times are in 1970
     <site>/work/<attempt>/outputs     the result of collecting them, which is written before the first one is moved
     <site>/failed/<run>/<n>/          what the task's latest attempt wrote, if it failed
@@ -253,6 +254,10 @@ class Workspace:
                 (base / name).chmod(entry.mode | 0o700)
                 os.utime(base / name, ns=(entry.mtime_ns, entry.mtime_ns))
         return missing
+
+    def list_inputs(self) -> Sequence[Entry]:
+        """Return the inputs with which the directory was filled."""
+        return placed.plan.inputs if (placed := self._read_plan()) else ()
 
     def collect(self) -> CollectedOutputs:
         """Move the outputs of a successful job into the store. This can be repeated after a crash.

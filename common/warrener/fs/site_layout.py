@@ -67,6 +67,9 @@ class SiteLayout:
     def get_input_list(self, ref: AttemptRef) -> Path:
         return self.get_attempt_work_dir(ref) / "inputs"
 
+    def get_trace(self, ref: AttemptRef, step: str) -> Path:
+        return self.get_attempt_work_dir(ref) / f"trace.{step}"
+
     @property
     def outputs_dir(self) -> Path:
         return self.root / "out"

@@ -77,6 +77,8 @@ class Dispatch(AttemptScopedModel):
     token: Token | None = None
     is_confined: bool = False
     """Whether the worker's pool requires containers. See `warrener.workflows.spec.confinement`."""
+    check_inputs: bool = False
+    """Whether the job is traced, and fails if it uses a file that is not among its inputs."""
     isolated: bool = False
     """Whether the call must run in a separate process, because workers died or hung while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)

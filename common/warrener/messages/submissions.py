@@ -39,6 +39,8 @@ class RunSubmission(MessageModel):
     """The task class for all tasks of the run."""
     force: bool = False
     """Whether the run's tasks run even if their results are cached."""
+    check_inputs: bool = False
+    """Whether the run's jobs are traced, and fail if they use undeclared files. This implies `force`."""
     max_parallel: int | None = Field(default=None, ge=1, le=MAX_PARALLEL)
     """The maximum number of the run's tasks that are active at once, including those of its child runs."""
     not_before: UtcDatetime | None = None

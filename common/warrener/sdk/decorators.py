@@ -185,6 +185,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         profile: str | None = None,
         jobs: int | None = None,
         force: bool | None = None,
+        check_inputs: bool | None = None,
         in_process: bool | None = None,
     ) -> WorkflowFunction[P, R_co]:
         """Return the same workflow with options of `warrener run`, as in `sweep.options(target="slurm").run(10)`.
@@ -197,11 +198,12 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
             profile: The profile of `warrener.toml` to use.
             jobs: The maximum number of tasks that run at once.
             force: Whether to start a new run, and ignore cached results.
+            check_inputs: Whether to run every task under `strace`, and fail those that use undeclared files.
             in_process: Whether to make all calls in this process, one after another, so that breakpoints and mocks
                 work. Nothing is recorded.
         """
         given = {"target": target, "batch_options": batch_options, "profile": profile, "jobs": jobs, "force": force}
-        given["in_process"] = in_process
+        given |= {"check_inputs": check_inputs, "in_process": in_process}
         result: WorkflowFunction[P, R_co] = WorkflowFunction(self.function, self.settings)
         result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
         return result

@@ -68,6 +68,7 @@ async def start_linked_run(gateway: GatewayContext, prefix: str, request: RerunR
     # A second retry of the same run would reuse calls whose effects the first one may have undone.
     key = request.key or (f"rerun-of-{old.id}" if is_retry else None)
     fields: dict[str, Json] = {"max_parallel": old.max_parallel, "note": request.reason, "key": key}
+    fields["check_inputs"] = bool(old.check_inputs)
     if is_same_work:
         annotations = await gateway.read(lambda tx: tx.runs.list_annotations(old.id))
         fields |= {"tags": [one.text for one in annotations if one.n], "force": bool(old.force)}

@@ -52,6 +52,7 @@ from warrener_services.job_submission.checkpoints import StoredCheckpoints
 from warrener_services.job_submission.drivers import DriverJobs, DriverProcesses, StartedJob
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.inherited_env import InheritedEnv
+from warrener_services.job_submission.input_check import check_inputs
 from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
@@ -65,6 +66,7 @@ from warrener_services.job_submission.outcome import (
 )
 from warrener_services.job_submission.poller import JobStatusPoller
 from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job, report_wait
+from warrener_services.job_submission.strace import find_strace
 
 if TYPE_CHECKING:
     from warrener.worker.stored_environments import StoredEnvironments
@@ -179,6 +181,22 @@ class JobExecutor:
             raise build_confinement_error("this worker has a target; ask an administrator to move it to another pool")
         check_access(self._files.access)
 
+    def _is_traced(self, dispatch: Dispatch, spec: JobSpec) -> bool:
+        from warrener.targets.local import LocalTarget
+
+        is_local = isinstance(self._target, LocalTarget) and not self._is_remote
+        is_plain = not (spec.is_driver or apply_default_image(spec, self._default_image).is_in_container)
+        return dispatch.check_inputs and is_local and is_plain
+
+    async def _check_inputs(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> tuple[str, list[str]]:
+        """Return the undeclared inputs of a finished job as a problem, if its run checks them, and warnings."""
+        if not dispatch.check_inputs:
+            return "", []
+        if self._is_traced(dispatch, spec):
+            return await check_inputs(self._files, dispatch, spec, {**self._inherited_env.select(None), **job.env})
+        place = "in a container" if spec.is_in_container else "on a target other than `local`"
+        return "", [f"its inputs were not checked, because it ran {place}"]
+
     async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec, job: Job) -> Job:
         """Give a job its files, and return it with the mounts that its container needs for them."""
         dispatch, report = assignment.dispatch, partial(report_wait, assignment)
@@ -194,7 +212,7 @@ class JobExecutor:
         await self._checkpoints.restore(assignment, report)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
-        if spec.function is not None:
+        if spec.function is not None and not self._is_traced(dispatch, spec):
             job = replace(job, preload=await run_in_thread(self._functions.list_preloaded, dispatch, spec, job))
         if job.container is None:
             return job
@@ -262,7 +280,8 @@ class JobExecutor:
         crash_point("worker.started")
         assignment.timeout_start_s = asyncio.get_running_loop().time()
         # Only these fields are needed from here on.
-        job = replace(_NO_JOB, directory=job.directory, timeout_s=job.timeout_s, resources=job.resources)
+        env = job.env if assignment.dispatch.check_inputs else _NO_JOB.env
+        job = replace(_NO_JOB, env=env, directory=job.directory, timeout_s=job.timeout_s, resources=job.resources)
         reader = self._target.open_output(handle)
         log_follower = JobLogFollower(reader, assignment, redactor)
         progress = JobProgressTracker(
@@ -293,11 +312,11 @@ class JobExecutor:
         assignment.timeout_start_s = float("inf")
         try:
             output, used = await _shield_from_stop(assignment, progress.read_with_retry(reading))
-            await _limit_after_stop(assignment, self._collect_outputs(assignment, used))
+            await _limit_after_stop(assignment, self._collect_outputs(assignment, job, used))
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
                 errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
-                await _limit_after_stop(assignment, self._examine_failure(assignment, error, errors, redactor))
+                await _limit_after_stop(assignment, self._examine_failure(assignment, job, error, errors, redactor))
             raise
         crash_point("worker.outputs-stored")
         return output
@@ -310,9 +329,12 @@ class JobExecutor:
         if not self.enforces_lease and assignment.ref not in self._handles:
             report_job(assignment, JobActive("queued"))
 
-    async def _collect_outputs(self, assignment: AssignedAttempt, used: UsedFiles) -> None:
+    async def _collect_outputs(self, assignment: AssignedAttempt, job: Job, used: UsedFiles) -> None:
         spec, last_progress = assignment.parse_spec(JobSpec), assignment.progress
-        warnings = await self._files.collect(assignment, spec, partial(report_wait, assignment), used.written)
+        problem, warnings = await self._check_inputs(assignment.dispatch, spec, job)
+        if problem:
+            raise TaskFailedError(FailureCause.REJECTED, problem)
+        warnings += await self._files.collect(assignment, spec, partial(report_wait, assignment), used.written)
         if spec.function is not None:
             warnings += await self._functions.check_used_files(assignment, spec, used)
         if assignment.progress is not last_progress:  # The last message of a transfer must not stay visible.
@@ -322,7 +344,7 @@ class JobExecutor:
         assignment.warning = "; ".join(filter(None, [spec.notice, *warnings]))
 
     async def _examine_failure(
-        self, assignment: AssignedAttempt, error: TaskFailedError, errors: str, redactor: SecretRedactor
+        self, assignment: AssignedAttempt, job: Job, error: TaskFailedError, errors: str, redactor: SecretRedactor
     ) -> None:
         """Keep what a failed job has written, and look for a hint. If its errors went to a file, log its end."""
         spec = assignment.parse_spec(JobSpec)
@@ -335,7 +357,10 @@ class JobExecutor:
             errors = "\n".join([str(error), *failed.written])  # A missing database is created, and not named.
         elif error.cause is not FailureCause.EXIT:
             return
-        assignment.failure_note = await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
+        note = ""
+        with contextlib.suppress(TaskFailedError):
+            note, _ = await self._check_inputs(assignment.dispatch, spec, job)
+        assignment.failure_note = note or await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
 
     async def extend_lease(self, assignment: AssignedAttempt) -> None:
         if not await self.drivers.extend_lease(assignment) and assignment.ref in self._handles:
@@ -432,9 +457,11 @@ class JobExecutor:
         def build() -> Job:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
             directory = self._files.get_job_dir(dispatch, spec)
-            return build_job(dispatch, command, directory, env, self._secrets_dir, site=self._files.host.site)
+            is_traced = self._is_traced(dispatch, spec) and dispatch.ref not in self._handles
+            site, strace = self._files.host.site, find_strace(env.get("PATH")) if is_traced else ()
+            return build_job(dispatch, command, directory, env, self._secrets_dir, site=site, strace=strace)
 
-        if not spec.prefers_project_dir and spec.function is None and not spec.secrets:  # No file has to be read.
+        if not (spec.prefers_project_dir or spec.function or spec.secrets or dispatch.check_inputs):  # Nothing blocks.
             return build()
         async with self._build_semaphore:
             return await asyncio.to_thread(build)

@@ -42,9 +42,9 @@ def apply_default_image(spec: JobSpec, image: str) -> JobSpec:
     return spec.model_copy(update={"environment": environment})
 
 
-def _wrap_command(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
-    """Return one of a job's commands with the shell setup that it needs."""
-    argv = add_shell_fallback(argv)
+def _wrap_command(spec: JobSpec, argv: Sequence[str], tracer: Sequence[str]) -> Sequence[str]:
+    """Return one of a job's commands with the shell setup that it needs, which `tracer` does not observe."""
+    argv = (*tracer, *add_shell_fallback(argv))
     if spec.is_in_container and not spec.is_in_default_image:  # That image takes the place of a host.
         return argv
     return _add_host_setup(spec, activate_environment(spec.environment, argv, spec.env.get("PYTHONPATH", "")))
@@ -105,11 +105,12 @@ def get_checkpoint_dir(site: SiteLayout, dispatch: Dispatch) -> Path:
 
 
 def build_job(
-    dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path, *, site: SiteLayout
-) -> Job:
+    dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path, *, site: SiteLayout,
+    strace: Sequence[str] = (),
+) -> Job:  # fmt: skip
     """Build the `Job` to run for an attempt: its commands, environment variables, secrets and resources.
 
-    Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
+    With `strace`, the commands are traced. Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
     """
     run_dir = site.get_run_dir(dispatch.run, dispatch.project)
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
@@ -129,7 +130,8 @@ def build_job(
     for step, command in (("before", spec.before), ("main", spec), ("after", after)):
         if command is not None:
             argv, script_env = hide_script(command.argv, f"WARRENER_{step.upper()}_SCRIPT")
-            commands[step] = _wrap_command(spec, argv)
+            tracer = strace and (*strace, "-o", str(site.get_trace(dispatch.ref, step).absolute()), "--")
+            commands[step] = _wrap_command(spec, argv, tracer)
             task_env |= script_env
     reserved = {*task_env, "WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     secret, container = spec.secrets.keys() - reserved, None

@@ -121,7 +121,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             note: A free-text note for users.
             force: Whether to run every task even if its result is cached. The new results replace the cached ones.
             **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `max_parallel`,
-                `target`, `not_before` and `expires`.
+                `target`, `check_inputs`, `not_before` and `expires`.
 
         Returns:
             A handle for the run.

@@ -114,6 +114,8 @@ class RunRow:
     """The class that provides the default `retries` instead of `task_class`. If empty, each task's own class does."""
     force: bool | None = None
     """Whether the run's tasks run even if their results are cached."""
+    check_inputs: bool | None = None
+    """Whether the run's jobs are traced, and fail if they use undeclared files. This implies `force`."""
     trigger_chain: str | None = None
     """If a data set or an event has started the run: the triggered workflows that led to it and its own, by spaces."""
     target: str | None = None

@@ -157,7 +157,8 @@ def build_run_row(
         deadline_base_at=not_before,
         not_before=not_before,
         expires_at=request.expires,
-        force=request.force or None,
+        force=request.force or request.check_inputs or None,
+        check_inputs=request.check_inputs or None,
     )
 
 

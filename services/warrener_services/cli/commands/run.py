@@ -81,6 +81,9 @@ def run(
     publish_partial: Annotated[
         bool, typer.Option("--publish-partial", help="If the run fails, publish the results that are finished.")
     ] = False,
+    check_inputs: Annotated[
+        bool, typer.Option("--check-inputs", help="Run every job under strace, and fail if it uses undeclared files.")
+    ] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the run's ID, and do not wait.")] = False,
     in_process: Annotated[
         bool, typer.Option("--in-process", help="Call a Python workflow and its tasks directly, for debugging.")
@@ -111,9 +114,9 @@ def run(
         raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
     select = _build_selector(file, outputs, force=force) if outputs else None
     if in_process:
-        if dry_run or detach or as_json or target or code_dir:
+        if dry_run or detach or as_json or target or code_dir or check_inputs:
             raise InvalidRequestError(
-                "--in-process cannot be combined with --dry-run, --detach, --json, --target or --dir"
+                "--in-process cannot be combined with --dry-run, --check-inputs, --detach, --json, --target or --dir"
             )
         raise typer.Exit(_run_in_process(file, param or [], params))
     # The server loads its modules while this process loads the workflow. It resumes runs, which a dry run must not do.
@@ -135,6 +138,7 @@ def run(
         "tags": tag or (),
         "note": note,
     }
+    options |= {"check_inputs": True} if check_inputs else {}  # Otherwise the setting decides.
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
     workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote, select=select)
     build_run_request(workflow.params, **options)  # This reports invalid options before a server is started.

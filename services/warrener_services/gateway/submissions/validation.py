@@ -125,6 +125,7 @@ def parse_submission(
             not_before=run_request.not_before,
             expires=run_request.expires,
             force=run_request.force,
+            check_inputs=run_request.check_inputs,
             project=None,
         )
         prefix = "" if submission.runs is None else f"runs[{n}]: "

@@ -187,6 +187,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         if not has_fast_inputs(row):
             own_fields += ',"is_fast":false'
         own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
+        own_fields += ',"check_inputs":true' if tick.runs.read_many({row.run})[row.run].check_inputs else ""
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'

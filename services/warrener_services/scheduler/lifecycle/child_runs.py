@@ -189,7 +189,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     child.id = new_run_id(child.accepted_at, parent.shard, tick.config.rng)
     child.key, child.parent, child.parent_n = child.id, row.run, row.n
     child.logical_time, child.task_class = parent.logical_time, row.policy.task_class or None
-    child.retry_class, child.target = row.policy.retry_class, parent.target
+    child.retry_class, child.target, child.check_inputs = row.policy.retry_class, parent.target, parent.check_inputs
     if parent.max_parallel is not None:  # The child shares the parent's limit, and needs no lower one of its own.
         child.max_parallel = MAX_PARALLEL
     child.force, child.continues = is_forced(tick, row) or None, find_continued_child(tick, row)

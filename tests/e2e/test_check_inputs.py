@@ -1,0 +1,68 @@
+"""`--check-inputs` belongs to one run of a running server, and the line that it suggests ends stale cache hits."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import Terminal
+
+pytestmark = [pytest.mark.slow, pytest.mark.strace]
+
+YAML = """\
+workflow: outer
+tasks:
+  inner: {workflow: inner}
+workflows:
+  inner:
+    publish: [out]
+    tasks:
+      read: {inputs: [], outputs: out, shell: 'name=TOP/value; cat $name.csv > out'}
+"""
+PYTHON = """\
+from pathlib import Path
+import duckdb
+from warrener import shell, task, workflow
+
+@task
+def write() -> Path:
+    Path("returned.txt").write_text("\\n")
+    return Path("returned.txt")
+
+@task(inputs=[], cache=True)
+def read(path: Path) -> str:
+    return duckdb.sql("SELECT * FROM read_csv('value.csv', header=false)").fetchall()[0][0] + path.read_text()
+
+@workflow(publish="out")
+def flow():
+    shell("echo {text} > out", text=read(write()).strip(), outputs="out")
+"""
+
+
+@pytest.fixture(scope="module")
+def terminal() -> Iterator[Terminal]:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = Terminal.create(Path(directory), COLUMNS="300")
+        with terminal.run_up():
+            yield terminal
+
+
+@pytest.mark.parametrize(("name", "text"), [("w.yaml", YAML), ("flow.py", PYTHON)], ids=["yaml", "python"])
+def test_suggested_line_fixes_the_check_and_the_cache(terminal: Terminal, name: str, text: str) -> None:
+    workflow, value = terminal.directory / name, terminal.directory / "value.csv"
+    workflow.write_text(text.replace("TOP", str(terminal.directory)))
+    value.write_text("old\n")
+    terminal.check_output("run", name)
+    for done in (terminal.run("run", name, "--check-inputs"), terminal.run("run", name, WARRENER_CHECK_INPUTS="true")):
+        assert done.returncode == 1
+        assert 'add to its inputs: ["value.csv"]' in done.stdout + done.stderr
+    terminal.check_output("run", name, "--force")
+
+    workflow.write_text(workflow.read_text().replace("[]", '["value.csv"]'))
+    assert "warning" not in terminal.check_output("run", name, "--check-inputs")
+    value.write_text("new\n")
+    terminal.check_output("run", name)
+    assert (terminal.directory / "results/out").read_text() == "new\n"
