@@ -402,6 +402,10 @@ class _OutputReader:
             attempt.is_open = False
             return
         for line in lines:
+            if line.startswith("warning: "):  # The items of a map tend to have the same one.
+                if line in self._reported:
+                    continue
+                self._reported.add(line)
             attempt.line_count += 1
             self._line_count += 1
             if self._line_count > MAX_RUN_LINES:
