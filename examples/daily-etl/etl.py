@@ -13,7 +13,7 @@ from warrener import current_run, now, task, workflow
 WAREHOUSE = "warehouse.duckdb"
 
 
-@task(retries=2)
+@task(inputs="vendor.db", retries=2)
 def extract(since: datetime | None, until: datetime) -> pd.DataFrame:
     query = "SELECT * FROM prices WHERE updated_at > ? AND updated_at <= ?"
     bounds = [since.isoformat() if since else "", until.isoformat()]
@@ -30,7 +30,7 @@ def load(rows: pd.DataFrame) -> None:
         db.execute("INSERT OR REPLACE INTO prices SELECT day, close, volume FROM delivered")
 
 
-@task
+@task(inputs=WAREHOUSE)
 def write_report() -> None:
     query = "SELECT strftime(day, '%Y-%m'), count(*), avg(close) FROM prices GROUP BY ALL ORDER BY ALL"
     with duckdb.connect(WAREHOUSE, read_only=True) as db:
