@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -66,3 +68,12 @@ def test_suggested_line_fixes_the_check_and_the_cache(terminal: Terminal, name: 
     value.write_text("new\n")
     terminal.check_output("run", name)
     assert (terminal.directory / "results/out").read_text() == "new\n"
+
+
+def test_jobs_on_another_host_are_named_as_not_checked(sshd: Any, tmp_path: Path) -> None:
+    terminal = Terminal.create(tmp_path, WARRENER_SSH=str(sshd.client), WARRENER_TARGET_PYTHON=sys.executable)
+    (tmp_path / "w.yaml").write_text("{workflow: w, tasks: {t: {for_each: [A, B, C], shell: 'true'}}}")
+    target = f"ssh://127.0.0.1:{sshd.port}{tmp_path}/remote"
+    screen = terminal.check_output("run", "w.yaml", "--check-inputs", "--target", target)
+    assert "t[A] and 2 more: warning: its inputs were not checked" in screen
+    assert screen.count("| warning") == 1
