@@ -22,7 +22,7 @@ workflows:
   inner:
     publish: [out]
     tasks:
-      read: {inputs: [], outputs: out, shell: 'name=TOP/value; cat $name.csv > out'}
+      read: {inputs: [], outputs: out, shell: 'name=TOP/value; cat <> $name.csv > out'}
 """
 PYTHON = """\
 from pathlib import Path
@@ -31,6 +31,7 @@ from warrener import shell, task, workflow
 
 @task
 def write() -> Path:
+    open("value.csv", "r+").close()
     Path("returned.txt").write_text("\\n")
     return Path("returned.txt")
 
@@ -60,6 +61,7 @@ def test_suggested_line_fixes_the_check_and_the_cache(terminal: Terminal, name: 
     terminal.check_output("run", name)
     for done in (terminal.run("run", name, "--check-inputs"), terminal.run("run", name, WARRENER_CHECK_INPUTS="true")):
         assert done.returncode == 1
+        assert "read failed" in done.stdout + done.stderr
         assert 'add to its inputs: ["value.csv"]' in done.stdout + done.stderr
     terminal.check_output("run", name, "--force")
 

@@ -135,7 +135,9 @@ async def check_inputs(
             raise TaskFailedError(
                 FailureCause.REJECTED, "strace has recorded nothing; see the job's log for the reason"
             )
-        return InputChecker(job).check(accesses)
+        # An update may happen to change nothing. A cached job has no side effects, so it has only read its database.
+        updated = {access.real_path for access in accesses if access.is_writable and not dispatch.is_cached}
+        return InputChecker(job).check({access for access in accesses if access.real_path not in updated})
 
     with translate_os_errors("cannot check the job's inputs"):
         report = await run_in_thread(check, await files.open(dispatch).load(dispatch.layers))

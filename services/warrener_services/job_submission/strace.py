@@ -34,11 +34,13 @@ class FileAccess(NamedTuple):
             includes creating and deleting it.
         path: The absolute path, which still has the `.`, `..` and symbolic links that the program has used.
         real_path: The path without those, if the file was opened.
+        is_writable: Whether a file that was read was opened for writing too.
     """
 
     kind: Literal["read", "listed", "missing", "written"]
     path: str
     real_path: str = ""
+    is_writable: bool = False
 
 
 @cache
@@ -111,7 +113,9 @@ def _classify(call: re.Match[str], paths: list[str]) -> Iterator[FileAccess]:
     elif error == "ENOENT":
         yield FileAccess("missing", paths[0])
     if name.startswith(("open", "exec", "link")) and not error and not re.search(r"O_(WRONLY|PATH|TMPFILE)", arguments):
-        yield FileAccess("listed" if "O_DIRECTORY" in arguments else "read", paths[0], _decode(opened))
+        yield FileAccess(
+            "listed" if "O_DIRECTORY" in arguments else "read", paths[0], _decode(opened), "O_RDWR" in arguments
+        )
 
 
 def _list_paths(arguments: str, directory: str) -> list[str]:
