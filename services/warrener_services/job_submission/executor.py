@@ -52,7 +52,6 @@ from warrener_services.job_submission.checkpoints import StoredCheckpoints
 from warrener_services.job_submission.drivers import DriverJobs, DriverProcesses, StartedJob
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.inherited_env import InheritedEnv
-from warrener_services.job_submission.input_check import check_inputs
 from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
@@ -66,7 +65,6 @@ from warrener_services.job_submission.outcome import (
 )
 from warrener_services.job_submission.poller import JobStatusPoller
 from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job, report_wait
-from warrener_services.job_submission.strace import find_strace
 
 if TYPE_CHECKING:
     from warrener.worker.stored_environments import StoredEnvironments
@@ -193,6 +191,8 @@ class JobExecutor:
         if not dispatch.check_inputs:
             return "", []
         if self._is_traced(dispatch, spec):
+            from warrener_services.job_submission.input_check import check_inputs
+
             return await check_inputs(self._files, dispatch, spec, {**self._inherited_env.select(None), **job.env})
         place = "in a container" if spec.is_in_container else "on a target other than `local`"
         return "", [f"its inputs were not checked, because it ran {place}"]
@@ -454,6 +454,8 @@ class JobExecutor:
             raise
 
     async def _build_job(self, dispatch: Dispatch, spec: JobSpec, env: Mapping[str, str]) -> Job:
+        from warrener_services.job_submission.strace import find_strace
+
         def build() -> Job:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
             directory = self._files.get_job_dir(dispatch, spec)

@@ -28,6 +28,7 @@ import warrener_services
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.manifest import Entry, FileView, PathPatterns, iter_parents, matches_glob
 from warrener.files.workspace import Workspace, format_names
+from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
@@ -152,8 +153,8 @@ async def check_inputs(
 
 def _read_traces(site: SiteLayout, dispatch: Dispatch, directory: Path) -> Iterator[FileAccess]:
     for step in ("before", "main", "after"):
-        with suppress(FileNotFoundError), site.get_trace(dispatch.ref, step).open(encoding="latin-1") as lines:
-            yield from parse_trace(lines, str(directory))
+        with suppress(FileNotFoundError), open_regular_file(site.get_trace(dispatch.ref, step)) as file:
+            yield from parse_trace(map(os.fsdecode, file), str(directory))
 
 
 class InputChecker:

@@ -34,6 +34,7 @@ SAFE_CALLS = {
     "store.open",
     "self.stores.open",
     "self._files.open",
+    "files.open",
     "self.open",
 }
 """The runner's own helpers, and the methods that open a store or its contents."""
