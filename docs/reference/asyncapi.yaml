@@ -3407,7 +3407,7 @@ components:
 
         - `inputs` answers the first few `queries`.
 
-        - `glob` lists the items of a map.
+        - `items` returns a page of the glob or the files that list the items of a map.
 
         - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
 
@@ -3459,7 +3459,7 @@ components:
           - view
           - list
           - inputs
-          - glob
+          - items
           - deleted
           - survey
           - clean
@@ -3514,13 +3514,13 @@ components:
           maxItems: 200
           title: Queries
           type: array
-        glob:
+        listing:
           anyOf:
           - additionalProperties: true
             type: object
           - type: 'null'
           default: null
-          title: Glob
+          title: Listing
         code_address:
           anyOf:
           - $ref: '#/components/schemas/UploadDownloadLink'
@@ -3689,17 +3689,16 @@ components:
             maximum: 2147483647
             minimum: -2147483647
             type: integer
-          maxItems: 20000
+          maxItems: 250000
           title: Tasks
           type: array
-        items:
+        page:
           anyOf:
-          - items: {}
-            maxItems: 20001
-            type: array
+          - additionalProperties: true
+            type: object
           - type: 'null'
           default: null
-          title: Items
+          title: Page
       title: RunFileResponse
       type: object
       required:
@@ -4606,7 +4605,7 @@ components:
       title: TargetJobReport
       type: object
     TaskFiles:
-      maxItems: 5
+      maxItems: 6
       prefixItems:
       - default: ''
         pattern: ^(?:[0-9a-f]{64})?$
@@ -4627,6 +4626,10 @@ components:
       - default: ''
         maxLength: 10000
         title: Written
+        type: string
+      - default: ''
+        maxLength: 400000
+        title: Found
         type: string
       type: array
     TaskKind:
