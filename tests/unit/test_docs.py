@@ -80,7 +80,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         assert load_external_executors(ExternalJobSettings(external_systems=tmp_path / "external.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
-    assert load_workflow(text).task_names
+    assert load_workflow(re.sub(r"(?m)^include: .*", "", text)).task_names  # `test_doc_examples.py` has those files.
 
 
 @pytest.mark.parametrize("path", EXAMPLE_YAML, ids=lambda path: path.name)
