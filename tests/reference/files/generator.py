@@ -60,8 +60,8 @@ class Task:
         is_temporary: Whether the output is listed in `temporary`.
         version: A number that edits of the workflow change.
         fields: Further fields of the task.
-        loop: For a task over the sample sheet, the bash loop that does the same. It sets the variables and `inputs`, and
-            calls `job`.
+        loop: For a task over the sample sheet, the bash loop that does the same. It sets the variables and `inputs`,
+            and calls `job`.
     """
 
     name: str
@@ -292,12 +292,12 @@ class Project:
             loop = for_samples(f'inputs=(); {contigs} inputs+=("calls/$sample/$contig"); done; job')
             add("gather", "calls/[sample]/[contig]", path := "vcf/[sample]", loop, tables=tables)
         if "split" in choices:
-            number = "$(($(cksum < [inputs] | cut -d' ' -f1) + V))"
-            command = f"n={number}; for i in $(seq 9 $((8 + n % 3))); do echo $n $i > chunks/[sample]/$i; done"
+            number = "n=$(cksum < [inputs] | cut -d' ' -f1); n=$((n + V))"
+            command = f"{number}; for i in $(seq 9 $((8 + n % 3))); do echo $n $i > chunks/[sample]/$i; done"
             loop = for_samples(f'inputs=("{path.replace("[sample]", "$sample")}"); job')
             add("split", path, "chunks/[sample]/{chunk}", loop, command)
             chunks = 'for chunk in $(ls -v "chunks/$sample"); do'
-            command = f"if (({number} % 3)); then cksum [inputs] > counts/[sample]/[chunk]; fi"
+            command = f"{number}; if ((n % 3)); then cksum [inputs] > counts/[sample]/[chunk]; fi"
             loop = for_samples(f'{chunks} inputs=("chunks/$sample/$chunk"); job; done')
             add("count", "chunks/[sample]/[chunk]", "counts/[sample]/[chunk]", loop, command, optional=True)
             loop = for_samples('mapfile -t inputs < <(ls -vd "counts/$sample"/* 2>/dev/null); job')
