@@ -1,16 +1,20 @@
-"""Plot the quality of each variant. Usage: plot.py CALLS.vcf PLOT.svg."""
+"""Plot the quality of each variant. Usage: plot.py PLOT.svg PATIENT.vcf..."""
 
 import sys
 from pathlib import Path
 
 from matplotlib.figure import Figure
 
-calls, plot = sys.argv[1:]
-variants = [line.split("\t") for line in Path(calls).read_text().splitlines() if not line.startswith("#")]
-labels = [f"{contig}:{position} {ref}>{alt}" for contig, position, _, ref, alt, *_ in variants]
+plot, *calls = map(Path, sys.argv[1:])
+qualities = {}
+for path in calls:
+    for line in path.read_text().splitlines():
+        if not line.startswith("#"):
+            contig, position, _, ref, alt, quality, *_ = line.split("\t")
+            qualities[f"{path.stem} {contig}:{position} {ref}>{alt}"] = float(quality)
 
 figure = Figure(layout="constrained")
 axes = figure.subplots()
-axes.barh(labels, [float(variant[5]) for variant in variants], color="steelblue")
+axes.barh([*qualities], [*qualities.values()], color="steelblue")
 axes.set_xlabel("Quality (Phred)")
 figure.savefig(plot)

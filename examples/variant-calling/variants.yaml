@@ -1,25 +1,29 @@
 workflow: variants
-publish: [calls/, plots/]
+publish: [vcf/, somatic.svg]
 tasks:
+  contigs:
+    outputs: contigs.tsv
+    shell: (echo contig; cut -f1 data/genome.fa.fai) > {{ outputs }}
   align:
-    for_each: data/samples/{sample}.fastq
-    inputs: {index: "data/genome.fa.*", reads: "data/samples/{{ sample }}.fastq"}
-    outputs: mapped/{{ sample }}.bam
-    shell: bwa mem -R '@RG\tID:'{{ sample }}'\tSM:'{{ sample }} data/genome.fa {{ inputs.reads }} | samtools view -b > {{ outputs }}
-  sort:
-    inputs: mapped/{{ sample }}.bam
-    outputs: sorted/{{ sample }}.bam
-    shell: samtools sort -o {{ outputs }} {{ inputs }}
-  index:
-    inputs: sorted/{{ sample }}.bam
-    outputs: sorted/{{ sample }}.bam.bai
-    shell: samtools index {{ inputs }}
+    for_each: {table: samples.csv}
+    inputs: [data/genome.fa, "{{ fastq_1 }}", "{{ fastq_2 }}"]
+    outputs: lanes/{{ sample }}_{{ lane }}.bam
+    shell: bwa mem -R '@RG\tID:'{{ sample }}_{{ lane }}'\tSM:'{{ sample }} {{ inputs }} | samtools sort -o {{ outputs }}
+  merge:
+    inputs: lanes/{{ sample }}_{{ lane }}.bam
+    outputs: ["bam/{{ sample }}.bam", "bam/{{ sample }}.bam.csi"]
+    shell: samtools merge --write-index -o {{ outputs[0] }} {{ inputs }}
   call:
-    inputs: {genome: data/genome.fa, bams: "sorted/*.bam", indexes: "sorted/*.bam.bai"}
-    outputs: calls/all.vcf
-    shell: bcftools mpileup -f {{ inputs.genome }} {{ inputs.bams }} | bcftools call -mv > {{ outputs }}
+    for_each: {table: [pairs.csv, contigs.tsv]}
+    inputs: [data/genome.fa, "bam/{{ normal }}.bam", "bam/{{ tumour }}.bam"]
+    outputs: calls/{{ patient }}/{{ contig }}.vcf
+    shell: bcftools mpileup -r {{ contig }} -f {{ inputs }} | bcftools call -mv --no-version > {{ outputs }}
+  somatic:
+    inputs: calls/{{ patient }}/{{ contig }}.vcf
+    outputs: vcf/{{ patient }}.vcf
+    shell: bcftools concat --no-version {{ inputs }} | bcftools view --no-version -i 'GT[0]="ref"' > {{ outputs }}
   plot:
-    inputs: calls/all.vcf
-    outputs: plots/quality.svg
-    shell: python plot.py {{ inputs }} {{ outputs }}
+    inputs: vcf/{{ patient }}.vcf
+    outputs: somatic.svg
+    shell: python plot.py {{ outputs }} {{ inputs }}
     target: local

@@ -72,7 +72,7 @@ def busybox(registry: Registry) -> str:
 
 @pytest.fixture(scope="module")
 def debian(registry: Registry) -> str:
-    return registry.push("debian:1", build_layer(["bash", "python3", "bwa", "samtools", "bcftools"]))
+    return registry.push("debian:1", build_layer(["bash", "cut", "python3", "bwa", "samtools", "bcftools"]))
 
 
 @dataclass
@@ -249,7 +249,7 @@ def test_functions_run_in_an_image_with_python(make_user, debian):
 def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian, docker, slurm):
     user, account = make_user("apptainer"), get_ordinary_account()
     user.run("cp", "-r", f"{Path(__file__).parents[2]}/examples/variant-calling/.", ".")
-    user.run("bash", "prepare.sh")
+    user.run(account.python, "prepare.py")
     workflow = yaml.safe_load((user.home / "variants.yaml").read_text()) | {"defaults": {"container": debian}}
     workflow["tasks"]["plot"]["container"] = False  # The image has no Matplotlib.
     user.env |= docker.env | slurm.env | {"PATH": f"{account.python.parent}:{user.env['PATH']}"}
@@ -261,7 +261,7 @@ def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian,
         user.env["WARRENER_SSH"], calls = str(sshd.client), []
         for target in ("local", f"ssh://127.0.0.1:{sshd.port}{remote}/jobs", "slurm"):
             user.run_workflow("--force", "--target", target, **workflow)
-            lines = (user.home / "results/calls/all.vcf").read_text().splitlines()
+            lines = (user.home / "results/vcf/P1.vcf").read_text().splitlines()
             calls.append([line for line in lines if not line.startswith("#")])
             shutil.rmtree(user.home / "results")
             assert len(list(user.home.rglob("image.sif"))) == (target == "slurm")

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import shutil
-import subprocess
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -30,26 +27,19 @@ def list_jobs(example: Example, run: str) -> list[dict[str, Any]]:
 # ── variant-calling ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_variant_calling_has_at_most_28_lines() -> None:
-    assert len((EXAMPLES / "variant-calling/variants.yaml").read_text().splitlines()) <= 28
-
-
-def run_as_predicted(example: Example) -> set[str]:
-    """Do a dry run and a run, check that they agree, and return the names of the jobs that ran."""
-    predicted = set(re.findall(r"^(\S+) +will run", example.run("warrener run variants.yaml --dry-run"), re.MULTILINE))
-    example.run("warrener run variants.yaml")
-    jobs = list_jobs(example, "last")
-    assert len(jobs) == 11
-    assert {job["name"] for job in jobs if not job["cache_hit"]} == predicted
-    return predicted
+def test_variant_calling_is_no_longer_than_its_snakefile() -> None:
+    own, other = ((EXAMPLES / "variant-calling" / name).read_text() for name in ("variants.yaml", "Snakefile"))
+    assert len(own.splitlines()) <= len(other.splitlines())
 
 
 def call_variants(example: Example) -> None:
-    example.run("./prepare.sh")
-    example.run("warrener run variants.yaml")
-    variants = [line.split()[:2] for line in example.run("bcftools query").splitlines()]
-    assert variants == [["seq1:548", "C>A"], ["seq1:1294", "A>G"], ["seq2:505", "A>G"], ["seq2:1344", "A>C"]]
-    assert "seq2:1344" in (example.directory / "results/plots/quality.svg").read_text()
+    planted = example.run("./prepare.py").splitlines()[0].split()[1:]
+    example.run("warrener run variants.yaml vcf/P1.vcf")
+    assert [line.split()[0] for line in example.run("bcftools query").splitlines()] == planted
+
+
+def list_executed(example: Example) -> set[str]:
+    return {job["name"] for job in list_jobs(example, "last") if job["state"] == "succeeded" and not job["cache_hit"]}
 
 
 @pytest.mark.samtools
@@ -62,32 +52,18 @@ def test_variant_calling_finds_the_known_variants(tmp_path: Path) -> None:
 @pytest.mark.timeout(600)
 def test_variant_calling_reruns_only_the_jobs_that_a_change_affects(tmp_path: Path) -> None:
     with copy_example("variant-calling", tmp_path) as example:
-        calls, plot = example.directory / "results/calls/all.vcf", example.directory / "results/plots/quality.svg"
         call_variants(example)
-        assert run_as_predicted(example) == set()
+        for command in ("warrener run", "warrener why", "sed"):
+            example.run(command)
+        predicted = re.findall(r"^(\S+) +will run", example.run("warrener run variants.yaml --dry-run"), re.MULTILINE)
+        example.run("warrener run")
+        assert list_executed(example) == {*predicted}
+        assert "P0 chr10:1500" in (example.directory / "results/somatic.svg").read_text()
 
-        example.run("sed -i 1,1000d data/samples/B.fastq")
-        calls_before = calls.read_text().partition("#CHROM")[2]
-        assert run_as_predicted(example) == {"align[B]", "sort[B]", "index[B]", "call", "plot"}
-        assert calls.read_text().partition("#CHROM")[2] != calls_before
-
-        example.run("sed -i s/steelblue/tomato/ plot.py")
-        assert run_as_predicted(example) == {"plot"}
-        assert "#ff6347" in plot.read_text()
-
-
-@pytest.mark.samtools
-def test_variant_calling_finds_the_reads_of_a_conda_installation(tmp_path: Path) -> None:
-    place = "env/share/samtools-1.21/examples"
-    for directory in ("env/bin", place):
-        (tmp_path / directory).mkdir(parents=True)
-    shutil.copy(shutil.which("samtools"), tmp_path / "env/bin")
-    (tmp_path / place / "ex1.fa").write_text(">conda\nACGTACGTTTGA\n")
-    (tmp_path / place / "ex1.sam").write_text("read\t0\tconda\t1\t60\t4M\t*\t0\t0\tACGT\tIIII\n")
-    subprocess.run(["gzip", tmp_path / place / "ex1.sam"], check=True)
-    script = shutil.copy(EXAMPLES / "variant-calling/prepare.sh", tmp_path)
-    subprocess.run([script], env={"PATH": f"{tmp_path}/env/bin:{os.environ['PATH']}"}, check=True)
-    assert (tmp_path / "data/samples/B.fastq").read_text() == "@read\nACGT\n+\nIIII\n"
+        (example.directory / "data/P1T_L2_1.fq").write_text("@unpaired\nACGT\n+\nIIII\n")
+        assert example.terminal.run("run", "variants.yaml", "--force").returncode == 1
+        gathers = {name for name in list_executed(example) if name.startswith(("somatic", "merge[P1"))}
+        assert gathers == {"merge[P1N]", "somatic[P0]", "somatic[P2]"}
 
 
 # ── the other examples ──────────────────────────────────────────────────────────────────────────────────────────

@@ -74,15 +74,15 @@ def project(tmp_path: Path, kubernetes_namespace: Namespace, runner_image: str, 
 @pytest.mark.samtools
 def test_variant_calling_gives_the_local_results(project: Project, kubernetes_namespace: Namespace) -> None:
     shutil.copytree(Path(__file__).parents[2] / "examples/variant-calling", project / ".", dirs_exist_ok=True)
-    subprocess.run(["bash", "prepare.sh"], cwd=project / ".", env=project.terminal.environment, check=True)
-    layer = build_layer(["bash", "bwa", "samtools", "bcftools"])
+    subprocess.run(["./prepare.py"], cwd=project / ".", env=project.terminal.environment, check=True)
+    layer = build_layer(["bash", "cut", "bwa", "samtools", "bcftools"])
     project.config["image"] = kubernetes_namespace.cluster.import_image("localhost/variant-calling:1", [layer])
     calls = []
     for options in (["--profile", "cloud"], ["--force"]):
         project.warrener("run", "variants.yaml", *options)
-        lines = (project / "results/calls/all.vcf").read_text().splitlines()
+        lines = (project / "results/vcf/P1.vcf").read_text().splitlines()
         calls.append([line for line in lines if "Date=" not in line])
-        assert (project / "results/plots/quality.svg").stat().st_size
+        assert (project / "results/somatic.svg").stat().st_size
         shutil.rmtree(project / "results")
     assert calls[0] == calls[1]
     assert not calls[0][-1].startswith("#")

@@ -95,14 +95,14 @@ def project(slurm: SlurmServer) -> Iterator[Project]:
 @pytest.mark.samtools
 def test_variant_calling_gives_the_same_results_on_every_target(project: Project) -> None:
     project.run("cp", "-r", EXAMPLES / "variant-calling", "original")
-    project.run("original/prepare.sh")
+    project.run("original/prepare.py")
     results = []
     for n, target in enumerate(("local", "ssh://HPC", CLUSTER, "slurm")):
         project.run("cp", "-r", "original", n)
         project.run("warrener", "run", f"{n}/variants.yaml", "--target", target, "--quiet")
-        results.append([line for line in project.read_lines(f"{n}/results/calls/all.vcf") if "Date=" not in line])
-        assert "seq2:1344" in (project.directory / f"{n}/results/plots/quality.svg").read_text()
-    assert [line.split()[1] for line in results[0] if line[0] != "#"] == ["548", "1294", "505", "1344"]
+        results.append([line for line in project.read_lines(f"{n}/results/vcf/P1.vcf") if "Date=" not in line])
+        assert "P2 chr10:1047" in (project.directory / f"{n}/results/somatic.svg").read_text()
+    assert [line.split()[1] for line in results[0] if line[0] != "#"] == ["1308", "496"]
     assert results == [results[0]] * 4
     assert sorted(path.name[0] for path in (project.remote_home / "warrener-jobs").iterdir()) == ["1", "2"]
 

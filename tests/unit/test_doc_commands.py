@@ -106,7 +106,7 @@ def test_every_command_line_parses(page: Path) -> None:
         "warrener admin delete limit",
         "warrener runs --late-ones",
         "warrener run",
-        "warrener run a b",
+        "warrener submit a b",
         "warrener run a -p",
     ],
 )

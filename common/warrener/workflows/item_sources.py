@@ -80,7 +80,9 @@ async def read_page(
         else:
             report, can_wait = report_wait or (lambda _: None), report_wait is not None
             remote = await list_remote_glob_items(source, site, report, wait_for_host=can_wait)
-            entries = remote or await run_in_thread(list_glob_items, source, upstream, access, upload)
+            entries = (
+                remote if remote is not None else await run_in_thread(list_glob_items, source, upstream, access, upload)
+            )
     except OSError as error:
         subject = f"read {' and '.join(source.files)}" if source.files else f"list {source.pattern}"
         raise TaskFailedError(FailureCause.ERROR, f"cannot {subject}: {error}") from error
