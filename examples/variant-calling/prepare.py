@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Simulate an indexed genome and the reads that the sample sheet names, and print the somatic variants in them."""
 
+# ruff: noqa: S311, S603 - the data must be reproducible, and the commands are fixed
+
 import csv
 import os
 import subprocess

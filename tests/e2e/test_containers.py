@@ -72,7 +72,7 @@ def busybox(registry: Registry) -> str:
 
 @pytest.fixture(scope="module")
 def debian(registry: Registry) -> str:
-    return registry.push("debian:1", build_layer(["bash", "cut", "python3", "bwa", "samtools", "bcftools"]))
+    return registry.push("debian:1", build_layer(["bash", "python3", "bwa", "samtools", "bcftools"]))
 
 
 @dataclass

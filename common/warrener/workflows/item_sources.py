@@ -17,7 +17,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import FileView
+from warrener.files.manifest import FileView, is_selected
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
@@ -182,6 +182,10 @@ def _check_table_inputs(
         name: origin for item in reversed(items) for path in paths for name, origin in iter_input_paths(item, path)
     }
     for name, origin in reversed(names.items()):
+        for pattern, writer in fields.get("unordered_outputs", {}).items():
+            if pattern.strip("*/") and is_selected(name, pattern) and not upstream.select(name):
+                message = f"{origin}: {name} may be an output of '{writer}'; to wait for it, add needs: [{writer}]"
+                raise TaskFailedError(FailureCause.ERROR, message)
         # An absolute path or a URL may be valid only on the job's host.
         if (
             "*" in name
@@ -192,7 +196,7 @@ def _check_table_inputs(
         ):
             continue
         if base is None or not access.resolve(base / name).exists():
-            hint = suggest_path(base, name) if base else ""
+            hint = suggest_path(base, name) if base else "; to upload it with the workflow, use --dir" * bool(upload)
             raise TaskFailedError(
                 FailureCause.ERROR, f"{origin}: {name} does not exist, and no upstream task has written it{hint}"
             )

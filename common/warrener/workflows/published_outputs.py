@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from warrener.core.errors import TaskFailedError
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.delivery_record import Publication
 from warrener.files.local_access import LocalAccess
@@ -96,6 +96,22 @@ class PublishResult(NamedTuple):
                 "to replace its results, start a new run that has no earlier logical time"
             )
         return warnings
+
+
+def list_requested(spec: StageTaskSpec, outputs: FileView) -> StageTaskSpec:
+    """Replace the patterns that a user has asked for with their matches, so that no other result is removed.
+
+    Raises:
+        TaskFailedError: If no output matches one of them.
+    """
+    assert spec.publish is not None
+    paths: set[str] = set()
+    for pattern in spec.publish.files:
+        if not (entries := outputs.select(pattern)):
+            message = f"no task has written {pattern}; check its spelling, and whether its task was skipped"
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        paths.update("/".join(entry.path.split("/")[: pattern.count("/") + 1]) for entry in entries)
+    return spec.model_copy(update={"publish": spec.publish.model_copy(update={"files": tuple(sorted(paths))})})
 
 
 def describe_publication(spec: StageTaskSpec, workflow: str, run: str) -> Publication:

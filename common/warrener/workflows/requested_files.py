@@ -20,13 +20,16 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import suggest_name
 from warrener.files.manifest import is_inner_path, may_overlap
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_EACH
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.item_builder import iter_input_paths
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector
 from warrener.workflows.planning.map_items import MapItem, get_item_fields, list_links
 from warrener.workflows.planning.path_patterns import is_late
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.sources import KnownRun, list_outputs
+from warrener.workflows.spec.directory import iter_mentioned_paths
 from warrener.workflows.spec.globs import bind_wildcards, to_star_pattern
 from warrener.workflows.templates.compiler import compile_template
 
@@ -62,6 +65,14 @@ def select_files(
             if not (wanted := search.wanted[task.n]).is_whole and "for_each" in task.spec
         },
         "forced": forced,
+        "unordered_outputs": {
+            task.name: found for task in kept if (found := _get_fields(task).get("unordered_outputs"))
+        },
+        "companion_outputs": {
+            task.name: paths
+            for task in kept
+            if (paths := task.spec.get("template", task.spec).get("companion_outputs"))
+        },
         "digest": hashlib.sha256(dump_json(run.listings).encode()).hexdigest(),
     }
     changes = {
@@ -133,12 +144,23 @@ class _Search:
             if selected or wanted.is_whole or wanted.values or task.n in kept:
                 kept.add(task.n)
                 kept.update(self._add_needs(task, selected))
+                self._add_named(task)
         for task in (tasks[n] for n in order if tasks[n].policy.is_finally):  # A cleanup still runs, but no report.
             needs = {*task.needs, *task.spec.get("task_numbers", {}).values()}
             if not task.file_needs and all(n in kept or tasks[n].kind is TaskKind.ENV for n in needs):
                 kept.add(task.n)
                 self.wanted[task.n].is_whole = True
         return [tasks[n] for n in sorted(kept)]
+
+    def _add_named(self, task: TaskPlan) -> None:
+        """Select the upstream outputs that a single job gets because its command names them, as in `cat logs/*`."""
+        job = {**self._run.templates[task.n].spec, "inputs": ()}
+        command = dump_json([job.get("shell"), job.get("argv")])
+        named = [word.text for word in iter_mentioned_paths(job) if word.text in command and {*"*."} & {*word.text}]
+        for n in (
+            find_downstream(task.needs, lambda m: self._run.planned[m].needs) if "for_each" not in task.spec else ()
+        ):
+            self.wanted[n].paths.update(named)
 
     def _iter_selected(self, task: TaskPlan) -> Iterator[tuple[MapItem, dict[str, Json]]]:
         """Yield the selected items, each with the variables that are known, also from the way it was selected."""
@@ -166,6 +188,11 @@ class _Search:
         inputs = [ItemPath(text, self._context) for text in (*template.get("inputs", ()), *listed)]
         keys = [name for name in fields.get("keys", ()) if name != "item"]
         sourced = {text for link in links.values() for text in link.sources}
+        for name, origin in (one for item, _ in selected for path in inputs for one in iter_input_paths(item, path)):
+            if origin and "*" not in name and (writer := self._run.find_unordered_writer(task.n, name)):
+                raise InvalidRequestError(
+                    f"{origin}: {name} is an output of '{writer}'; add that to the needs of {task.name}"
+                )
         for n in {*task.needs, *task.file_needs}:
             wanted, link = self.wanted[n], links.get(n)
             is_declared = n in task.needs and n not in task.inferred_needs and task.conditions.get(n) != ON_EACH

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from graphlib import TopologicalSorter
-from itertools import islice
+from itertools import islice, product
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
@@ -450,7 +450,7 @@ class KnownRun:
                 if is_url(name) or (task.n, name) in checked or len(missing) > MAX_PROBLEMS:
                     continue
                 checked.add((task.n, name))
-                if origin and (writer := self._find_unordered_writer(task.n, name)):
+                if origin and (writer := self.find_unordered_writer(task.n, name)):
                     message = f"{origin}: {name} is an output of '{writer}'; to wait for it, add needs: [{writer}]"
                     yield ValidationProblem((*self._prefix, *location), message)
                     break
@@ -469,23 +469,29 @@ class KnownRun:
 
     def _find_conflicts(self) -> Iterator[ValidationProblem]:
         """Yield a problem for each output of a row that another task may write at the same time."""
+        maps = [n for n in self.items if n not in self.optional and "when" not in get_item_fields(self.planned[n].spec)]
+        for n, m in product(self._partial.intersection(maps) - self.incomplete, maps):
+            shared = {*list_outputs(self.templates[n])}.intersection(list_outputs(self.templates[m]))
+            if shared and not self._are_ordered(n, m):
+                message = (
+                    f"'{self.planned[m].name}' may write {min(shared)} for the same item; rename one of the outputs"
+                )
+                yield ValidationProblem((*self._prefix, *self.planned[n].spec_path, "outputs"), message)
         for task in (self.planned[n] for n in self.items if n not in self.optional):
             for item in (item for item in self.items[task.n] if item.origin and not item.is_skipped):
                 for path in (path for path in item.outputs if "*" not in path):
-                    if writer := self._find_unordered_writer(task.n, path):
+                    if writer := self.find_unordered_writer(task.n, path):
                         message = (
                             f"{item.origin}: '{writer}' may write {path} at the same time; rename one of the outputs"
                         )
                         yield ValidationProblem((*self._prefix, *task.spec_path, "outputs"), message)
 
-    def _find_unordered_writer(self, n: int, name: str) -> str | None:
+    def find_unordered_writer(self, n: int, name: str) -> str | None:
         """Return a task that writes a path at any time relative to this one. A cell alone creates no dependency."""
-        for writer in (other for other in self._known_outputs.find(name) if other != n):
-            if not any(
-                a in find_downstream({b}, lambda m: self.planned[m].needs) for a, b in ((writer, n), (n, writer))
-            ):
-                return self.planned[writer].name
-        return None
+        return next((self.planned[m].name for m in self._known_outputs.find(name) if not self._are_ordered(n, m)), None)
+
+    def _are_ordered(self, n: int, m: int) -> bool:
+        return n == m or any(a in find_downstream({b}, lambda k: self.planned[k].needs) for a, b in ((m, n), (n, m)))
 
     @cached_property
     def _known_outputs(self) -> OutputIndex:
@@ -538,10 +544,10 @@ def _list_source_paths(source: ItemSourceSpec) -> list[str]:
 
 
 def _has_open_condition(task: TaskPlan) -> bool:
-    """Return whether a task has a `when` that is not decided. That of a table's rows is, unless it uses results."""
+    """Return whether a task has a `when` that is not decided. That of a row is, unless it uses results."""
     fields = task.spec.get("for_each", {}) if task.is_unresolved else {}
     if "when" in fields:
-        return "table" not in fields or compile_expression(fields["when"]).references.is_deferred
+        return "uses" not in fields or compile_expression(fields["when"]).references.is_deferred
     return task.is_unresolved and "when" in task.spec
 
 

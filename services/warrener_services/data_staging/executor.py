@@ -53,7 +53,7 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
-from warrener.workflows.published_outputs import PublishResult, describe_publication
+from warrener.workflows.published_outputs import PublishResult, describe_publication, list_requested
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
@@ -227,8 +227,7 @@ class StageExecutor:
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
             upstream = await load_upstream()
-            for path in (path for path in spec.publish.files if spec.is_requested and not upstream.select(path)):
-                raise TaskFailedError(FailureCause.REJECTED, f"no task has written {path}, which was requested")
+            spec = list_requested(spec, upstream) if spec.is_requested else spec
             return await self._publish(spec, upstream, run, assignment)
         items = spec.items
         upstream = FileView() if all(has_scheme(item.source) for item in items) else await load_upstream()

@@ -57,7 +57,8 @@ from warrener.scheduling.joins import (
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish, select_inputs
+from warrener.workflows.planning.gathered_inputs import select_inputs
+from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.item_paths import OutputIndex
 from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,

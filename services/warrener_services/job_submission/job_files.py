@@ -486,7 +486,7 @@ class JobFiles:
             output_digest = outputs.content_digest if outputs else ""
             lines = "\n".join(written)
             assignment.files = _TASK_FILES.validate_python(
-                (digest, output_digest, inputs, input_digest, lines, _list_found(outputs, spec.optional))
+                (digest, output_digest, inputs, input_digest, lines, _list_found(outputs, spec))
             )
         except ValidationError:
             raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
@@ -549,13 +549,16 @@ async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..
             await backoff.wait()
 
 
-def _list_found(outputs: Manifest, optional: Sequence[str]) -> str:
+def _list_found(outputs: Manifest, spec: JobSpec) -> str:
     """Return `TaskFiles.found`. Raise `TaskFailedError` if the paths could not be the inputs of other jobs."""
-    paths = sorted({path for pattern in optional for path in outputs.match(pattern)})
+    others = {*spec.inputs, *spec.outputs} - {*spec.optional}  # These are not part of a split, even if they match it.
+    paths = sorted({path for pattern in spec.optional for path in outputs.match(pattern)} - others)
     for path in paths:
         validate_item_name(path)
     if len(json.dumps(text := "\n".join(paths))) > MAX_FOUND_LENGTH:
-        message = f"the names of the {len(paths):,} files that match {optional[0]} exceed {MAX_FOUND_LENGTH:,} bytes"
+        message = (
+            f"the names of the {len(paths):,} files that match {spec.optional[0]} exceed {MAX_FOUND_LENGTH:,} bytes"
+        )
         raise TaskFailedError(FailureCause.REJECTED, f"{message}; split the data into fewer files, or in two steps")
     return text
 

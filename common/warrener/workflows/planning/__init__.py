@@ -4,6 +4,7 @@ definition.py               `WorkflowDefinition`, a workflow that has passed val
 graph.py                    the dependency graph: edges, cycles, and joins that would always be skipped
 item_rules.py               finds the item variables of each task, and the tasks that they come from
 item_builder.py             builds the items of a task, each with the upstream items that it reads
+gathered_inputs.py          leaves out the files of skipped items, and absent optional outputs
 item_paths.py               renders the paths of items, and finds the items that write a path
 tables.py                   parses and joins CSV and TSV tables
 file_dependencies.py        the dependencies that follow from inputs and outputs

@@ -737,6 +737,8 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
         fields = {
             name: getattr(files, name) for name in ("produced", "upstream_outputs", "companion_outputs", "notice")
         }
+        if graph.workflow.selection is not None:
+            fields["companion_outputs"] = tuple(graph.workflow.selection.companion_outputs.get(task.name, ()))
         if files.links:
             key: object = n
         elif any(fields.values()):
@@ -823,9 +825,14 @@ def _parse_task(
 
 
 def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
-    """Return what `build_items` and `select_inputs` need to know about a task, besides its `for_each`."""
+    """Return what `build_items` and `select_inputs` need to know about a task, besides its `for_each`.
+
+    `uses` has all item variables of its templates, and `labels` those outside of `inputs`. `lists` has the inputs that
+    are written together in one list. The other entries are those of `ItemRule` and `TaskFileDependencies`.
+    """
     task, files = graph.workflow.tasks[n], graph.files.by_task.get(n, _NO_FILES)
     rule, inputs = task.item_rule, list_declared_paths(task, "inputs")
+    selection = graph.workflow.selection
     has_tables = any(variable.source == TABLES for variable in rule.variables)
     lists: defaultdict[JsonPath, list[str]] = defaultdict(list)
     for path in inputs if task.kind is TaskKind.JOB else ():
@@ -841,8 +848,9 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
             "checked": files.checked,
             "uses": list_free_names(task),
             "wildcards": [*rule.wildcards],
-            "lists": has_tables and [*lists.values()],
-            "named_lists": [texts for location, texts in lists.items() if location != (*task.spec_path, "inputs")],
+            "labels": list_free_names(replace(task, spec=task.spec | {"inputs": ["."] * len(inputs)})),
+            "lists": [texts for texts in lists.values() if texts[1:]],
+            "unordered_outputs": selection.unordered_outputs.get(task.name) if selection else files.unordered_outputs,
         }
     return {name: value for name, value in (found | {"keys": [*rule.keys]}).items() if value}
 

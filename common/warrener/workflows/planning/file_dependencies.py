@@ -95,6 +95,8 @@ class TaskFileDependencies:
     """The linked maps of which each item of the task reads only the items that it needs."""
     checked: list[str] = field(default_factory=list)
     """The inputs that must be an output of a linked item, which may be skipped or may not write it."""
+    unordered_outputs: dict[str, str] = field(default_factory=dict)
+    """For a map over a generated table, the outputs that its cells must not name, each with its task."""
     temporary_writers: set[int] = field(default_factory=set)
     """The writers whose temporary outputs the task may read."""
     produced_listings: frozenset[str] = frozenset()
@@ -447,6 +449,15 @@ class _EdgeBuilder:
                 check_cpu_limit()
                 self._add_dependencies(n, by_reader[n])
         self._check_named_files()
+        cells = [
+            m
+            for m in found
+            if m.read.n in by_reader and self._results[m.read.n].produced_listings and self._is_listed_path(m.read)
+        ]
+        order = _Ancestry(self._extend(self._declared, matches) if cells else ())
+        for read, written, *_ in cells:
+            if not order.is_before(read.n, written.n) and not order.is_before(written.n, read.n):
+                self._results[read.n].unordered_outputs[to_stars(written.pattern)] = self._tasks[written.n].name
         return dict(self._results)
 
     def _check_named_files(self) -> None:
@@ -592,7 +603,9 @@ class _EdgeBuilder:
         sources = task.item_rule.sources if task.inherits_items or task.for_each is None else ()
         if sources and not result.followed and not any(link.sources for link in result.links):
             path = next(path for path in list_declared_paths(task, "inputs") if path.text == sources[0].input)
-            self._problems.append(ValidationProblem(path.location, describe_unexplained_item(path.text)))
+            message = "a finally task cannot use the variables of other tasks; write a pattern with * instead"
+            message = message if task.policy.is_finally else describe_unexplained_item(path.text)
+            self._problems.append(ValidationProblem(path.location, message))
         if task.policy.join is JoinMode.ANY and result.edges:
             self._check_join_any(n, matches)
 
@@ -608,14 +621,13 @@ class _EdgeBuilder:
         linked: set[_Match] = set()
         for writer, found in by_writer.items():
             is_map, is_followed = self._tasks[writer].for_each is not None, writer in result.followed
+            has_optional = any(match.read in optional for match in found)
             same = [match for match in found if is_followed and match.is_same_item]
-            by_path = [
-                m for m in found if m not in same and (self._is_read_by_item(m) if is_map else m.read in optional)
-            ]
+            by_path = [m for m in found if m not in same and (self._is_read_by_item(m) if is_map else has_optional)]
             if is_map and task.for_each and len(same) + len(by_path) == len(found):
                 result.by_item.add(writer)
             sources = [source for source in task.item_rule.sources if source.writer == writer]
-            is_needed = writer in result.by_item and writer not in self._declared[n]
+            is_needed = writer in result.by_item and self._declared[n].get(writer) is None
             if not (is_followed or sources or is_needed or any(match.read in optional for match in by_path)):
                 result.by_item.discard(writer)
                 continue
@@ -677,15 +689,18 @@ class _EdgeBuilder:
         return tuple(dict.fromkeys(text for text in texts if not _is_whole_template(text)))
 
     def _list_upstream_outputs(self, n: int, matches: Sequence[_Match]) -> tuple[str, ...]:
-        """Return the outputs that vary by item or have a `*`, and overlap with an input that has source files too."""
-        patterns = (
-            to_stars(match.written.pattern)
-            for match in matches
-            if self._tasks[n].kind is TaskKind.JOB and self._tasks[match.written.n].kind is TaskKind.JOB
-            if not match.read.is_listing and match.read.path.text not in self._results[n].produced
-            if not self._matcher.is_updater(match.written)
-        )
-        return tuple(dict.fromkeys(pattern for pattern in patterns if "*" in pattern))
+        """Return the outputs that need not exist for every name of their form, so that leftovers can be ignored."""
+        found = []
+        for match in matches:
+            writer, pattern = self._tasks[match.written.n], to_stars(match.written.pattern)
+            are_jobs = self._tasks[n].kind is writer.kind is TaskKind.JOB
+            if not are_jobs or match.read.is_listing or self._matcher.is_updater(match.written):
+                continue
+            is_gathered = self._is_source(match) and not match.is_same_item and pattern.strip("*/")
+            is_open = "*" in pattern or match.written.path.text in writer.spec.get("optional", ())
+            if is_open and (is_gathered or match.read.path.text not in self._results[n].produced):
+                found.append(pattern)
+        return tuple(dict.fromkeys(found))
 
     def _is_produced(self, match: _Match) -> bool:
         """Return whether all files of an input must come from the writer, and none from the workflow's directory."""
@@ -693,8 +708,10 @@ class _EdgeBuilder:
         is_staged = self._tasks[written.n].kind is TaskKind.STAGE
         if self._matcher.is_updater(written) or (is_staged and written.path.text.endswith("/")):
             return False
+        if self._is_source(match) and match.overlap is not Overlap.CONTAINS and not match.is_same_item:
+            return True
         if match.overlap is Overlap.SAME_SHAPE:
-            if self._is_source(match) or TABLES in _list_item_sources(read.pattern):
+            if TABLES in _list_item_sources(read.pattern):
                 return True
             return not (has_unknowns(written.pattern) and (read.is_listing or has_unknowns(read.pattern)))
         return match.overlap >= Overlap.INSIDE
@@ -703,13 +720,15 @@ class _EdgeBuilder:
         """Return the condition for each writer, so that the reader is skipped only if an input will be missing."""
         if not self._has_branches:
             return dict.fromkeys(match.written.n for match in matches)
-        by_input: defaultdict[_PathUse, set[int]] = defaultdict(set)
+        by_input: defaultdict[_PathUse | None, set[int]] = defaultdict(set)
         for match in matches:
             is_source = (match.read.is_listing or self._matcher.is_updater(match.written)) and not self._is_produced(
                 match
             )
             if (match.overlap > Overlap.POSSIBLE or match.is_same_item) and not is_source:
-                by_input[match.read].add(match.written.n)
+                # A final report runs as long as it has anything to gather.
+                is_gathered = self._tasks[n].for_each is None and self._is_source(match)
+                by_input[None if is_gathered else match.read].add(match.written.n)
         required = {writer for writers in by_input.values() if len(writers) == 1 for writer in writers}
         conditions: dict[int, EdgeCondition | None] = {match.written.n: ON_NOT_FAILED for match in matches}
         for writers in by_input.values():

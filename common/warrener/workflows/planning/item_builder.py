@@ -20,22 +20,23 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
+from jinja2 import nodes
+
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import TaskState
-from warrener.core.validation_messages import format_name, suggest_name
+from warrener.core.validation_messages import suggest_name
 from warrener.files.manifest import is_inner_path, iter_parents
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
     InputFile,
-    ItemLink,
     MapItem,
     check_item_count,
     get_item_fields,
@@ -180,7 +181,7 @@ class _ItemBuilder:
         self, spec: Mapping[str, Json], context: Mapping[str, Json], eval_budget: TemplateCostBudget, *,
         is_partial: bool,
     ) -> None:  # fmt: skip
-        self._fields, self._task = get_item_fields(spec), spec["task"]
+        self._fields, self._is_map = get_item_fields(spec), "for_each" in spec
         self._context, self._eval_budget, self._is_partial = {**spec["known"], **context}, eval_budget, is_partial
         self._links = list_links(self._fields)
         self._keys: list[str] = [*dict.fromkeys((*self._fields.get("group_by", ()), *self._fields.get("keys", ())))]
@@ -189,6 +190,7 @@ class _ItemBuilder:
         self._upstream: dict[int, list[MapItem]] = {}
         self._indexes: dict[int, OutputIndex] = {}
         self._sources: dict[str, _Source] = {}
+        self._compared = _list_compared(self._fields.get("when") or spec.get("when"))
         self._own_columns: set[str] = set()
         self._edges, self._has_unknown_items = 0, False
         self._selector = ItemSelector(**self._fields["selection"]) if "selection" in self._fields else None
@@ -197,6 +199,9 @@ class _ItemBuilder:
         for position, upstream in enumerate(linked):
             if upstream is not None:
                 yield from self._load_link(position, upstream)
+            elif not self._is_partial:
+                for text in self._links[position].sources:
+                    self._sources.setdefault(text, _Source(self._links[position].task))
         groups: list[_Group] = []
         for item, writers in self._iter_first_items(listed):
             groups.append(_Group(item, [_Row(item.variables, item.origin, item.is_skipped, writers)]))
@@ -230,8 +235,10 @@ class _ItemBuilder:
         for n, item in enumerate(upstream.items):
             items.append(item)
             result = upstream.results[n] if n < len(upstream.results) else ItemResult(None)
-            index.add(n, item.outputs if link.inputs else ())
-            is_skipped = item.is_skipped or result.state is TaskState.SKIPPED
+            index.add(n, item.outputs if link.inputs or link.sources else ())
+            is_skipped = item.is_skipped or (
+                result.state is TaskState.SKIPPED and UNKNOWN not in item.variables.values()
+            )
             row = _Row(item.variables, item.origin, is_skipped, ((position, n),))
             for path in result.found:
                 if (other := owners.setdefault(path, item)) is not item:
@@ -242,9 +249,9 @@ class _ItemBuilder:
                 self._sources[text].rows += rows
             yield
         for source in map(self._sources.__getitem__, link.sources):
-            # Several tasks can write one input. Without any row, it is not known which variables there would be.
+            # Several tasks can write one input.
             ends = [{*row.variables} for row in (*source.rows[:1], *source.rows[-1:])]
-            source.columns = ends[0] & ends[1] if ends else {*self._fields.get("uses", ())}
+            source.columns = ends[0] & ends[1] if ends else source.names
 
     def _iter_first_items(self, listed: Iterable[Json] | None) -> Iterator[tuple[MapItem, tuple[tuple[int, int], ...]]]:
         """Yield the items of step 1, each with the items that it follows."""
@@ -318,17 +325,27 @@ class _ItemBuilder:
         header = _Row({}, re.sub(r":\d+(?=, |$)", ":1", origin))
         for name in columns.intersection(self._fields.get("wildcards", ())) & first.variables.keys():
             raise _build_error(header, f"{name} is a column, so write {{{{ {name} }}}} in outputs, and not {{{name}}}")
-        has_all_sources = all(text in self._sources for link in self._links for text in link.sources)
+        has_all_sources = all(source.rows for source in sources)  # Otherwise, not all columns are known.
         for name in (*self._keys, *self._fields.get("uses", ())) if has_all_sources and not self._is_partial else ():
             if name not in columns:
                 known = ", ".join(sorted(columns - {"item"})[:30])
                 hint = suggest_name(name, columns) or f"; it can use {known}"
+                if self._upstream:
+                    hint += (
+                        "" if hint.endswith("?") else "."
+                    ) + " A column that differs between the rows of one gather is not passed on"
                 raise _build_error(header, f"the task uses {name}, but has no such column{hint}")
 
     def _regroup(self, own: Sequence[_Group]) -> Steps[list[_Group]]:
         """Do step 2."""
         is_grouped, keys, columns = "group_by" in self._fields, {*self._keys}, {*self._own_columns}
         rows = [(0 if is_grouped else n, group.rows[0]) for n, group in enumerate(own)]
+        if (
+            is_grouped
+            and self._compared.isdisjoint(name for path in self._inputs for name in path.names)
+            and self._compared
+        ):
+            rows = [(n, row._replace(is_skipped=self._is_skipped(row))) for n, row in rows]
         gathered: set[str] = set()
         for path in sorted(self._inputs, key=lambda path: keys.isdisjoint(path.names)):
             if (source := self._sources.get(path.text)) is not None and source.columns & (keys - columns):
@@ -336,21 +353,25 @@ class _ItemBuilder:
                 source.is_joined = True
                 columns |= source.columns
                 gathered |= source.names - keys - self._own_columns
+        if keys - columns and not self._is_partial:  # The source that would have the key has no items.
+            return []
         members: defaultdict[Hashable, list[_Row]] = defaultdict(list)
+        firsts: dict[Hashable, _Row] = {}
         varying: set[str] = set()
         for n, row in rows:
-            (group := members[n, _get_key(row.variables, self._keys)]).append(row)
-            varying.update(name for name, value in group[0].variables.items() if row.variables.get(name) != value)
+            members[key := (n, _get_key(row.variables, self._keys))].append(row)
+            first = row if row.is_skipped else firsts.setdefault(key, row)
+            varying.update(name for name, value in first.variables.items() if row.variables.get(name) != value)
             yield
         check_item_count(self._fields, len(members))
         if gathered or is_grouped:  # Such a variable is a list even if each item happens to have only one value.
             gathered.update(name for path in self._inputs for name in path.names)
         kept = columns - varying - gathered | keys | (set() if is_grouped else self._own_columns)
         groups = []
-        for group in members.values():
-            values = dict.fromkeys(self._keys, UNKNOWN) | {k: v for k, v in group[0].variables.items() if k in kept}
-            is_skipped = all(row.is_skipped for row in group)
-            groups.append(_Group(MapItem("", values, origin=group[0].origin, is_skipped=is_skipped), group))
+        for key, group in members.items():
+            first = firsts.get(key, group[0])
+            values = dict.fromkeys(self._keys, UNKNOWN) | {k: v for k, v in first.variables.items() if k in kept}
+            groups.append(_Group(MapItem("", values, origin=first.origin, is_skipped=first.is_skipped), group))
             yield
         return groups
 
@@ -404,7 +425,9 @@ class _ItemBuilder:
         files: dict[str, list[InputFile]] = {}
         for path in self._inputs:
             if unbound := [name for name in path.names if name not in item.variables]:
-                files[path.text] = self._gather(_Group(item, group.rows), path, unbound, writers)
+                files[path.text] = _align_files(
+                    self._gather(_Group(item, group.rows), path, unbound, writers), files.values()
+                )
                 continue
             found = [
                 InputFile(name, {}, self._find_writers(item, path, name, group.rows[0].writers))
@@ -422,7 +445,7 @@ class _ItemBuilder:
     def _add_source_columns(self, group: _Group) -> MapItem:
         """Return an item with the variables that it lacks and does not gather over. Each must have one value."""
         item = group.item
-        for name in self._fields.get("uses", ()):
+        for name in self._fields.get("uses", ()) if self._is_map else ():
             if name in item.variables or any(name in path.names for path in self._inputs):
                 continue
             rows = self._list_rows(group, None, [name])
@@ -457,19 +480,43 @@ class _ItemBuilder:
             return rows if is_own else [row._replace(writers=()) for row in rows]
         return [_Row({})] if self._is_partial else []
 
+    def _select_rows(self, group: _Group, path: ItemPath, unbound: Sequence[str]) -> list[_Row]:
+        """Return the rows for a gathered input. One like `{{ tumour }}_{{ lane }}` has only the rows that write it."""
+        rows, source, item = self._list_rows(group, path, unbound), self._sources.get(path.text), group.item
+        if source is None or source.names <= {*path.names} or not (rows and rows[0].writers):
+            return rows
+        selected = [
+            row
+            for row in rows
+            for name in path.render({**row.variables, **item.variables})[:1]
+            if any(n in self._indexes[of].find(name) or not self._links[of].is_map for of, n in row.writers)
+        ]
+        if not (selected or item.is_skipped or self._is_partial):
+            name = path.render(item.variables)[0]
+            raise _build_error(item, f"no item of {source.task} writes {name[:200]}; check the spelling in both places")
+        return selected
+
     def _gather(
         self, group: _Group, path: ItemPath, unbound: Sequence[str], all_writers: list[tuple[int, int]]
     ) -> list[InputFile]:
         """Return the files of a gathered input, and add the items that the gather waits for to `all_writers`."""
         files: dict[Hashable, InputFile] = {}
-        for row in self._list_rows(group, path, unbound):
+        in_inputs = {name for other in self._inputs for name in other.names}
+        columns = set() if self._is_map else {*self._fields.get("uses", ())} - in_inputs
+        rows = self._select_rows(group, path, unbound)
+        if self._inputs[1:] and not any(path.render({**row.variables, **group.item.variables}) for row in rows):
+            return []  # The cell is empty in all rows, as the second read is for a single-end sample.
+        for name in () if self._is_partial else self._compared & {*unbound, *columns}:
+            advice = "to leave some out, put the condition on the task that writes them"
+            raise TemplateError(f"`when` compares {name}, which is the list of all gathered values; {advice}")
+        for row in rows:
             all_writers += row.writers
             if UNKNOWN in row.variables.values() and not (row.is_skipped or self._is_partial):
                 continue
             if not self._is_partial and not row.variables.keys() >= {*unbound}:
                 message = f"{path.text} gathers over {' and '.join(unbound)}, but no single task has all of these"
                 raise _build_error(row, message)
-            values = {name: row.variables.get(name, UNKNOWN) for name in unbound}
+            values = {name: row.variables.get(name, UNKNOWN) for name in (*unbound, *(row.variables.keys() & columns))}
             if row.is_skipped and not row.writers:
                 continue
             is_skipped = row.is_skipped or group.item.is_skipped
@@ -566,7 +613,10 @@ class _ItemBuilder:
             yield
 
     def _build_conflict_error(self, item: MapItem, other: MapItem, path: str) -> TemplateError:
-        own, first = (format_values((name, one.variables[name]) for name in self._keys) for one in (item, other))
+        keys = [name for name in self._keys if not (item.origin and name == "item")]
+        own, first = (
+            format_values((name, one.variables[name]) for name in keys) or "these values" for one in (item, other)
+        )
         if own == first and item.origin:
             message = f"duplicate key: {other.origin} also has {own}, so both would write {path[:200]}"
             grouping = f", or gather such rows with group_by: [{', '.join(self._keys)}]" * ("table" in self._fields)
@@ -602,6 +652,25 @@ class _ItemBuilder:
         return [item._replace(key=str(n)) for n, item in enumerate(items)]
 
 
+def _list_compared(condition: str | None) -> set[str]:
+    """Return the variables that a `when` condition compares as single values, as in `lane != '2'`."""
+    found: list[nodes.Expr] = []
+    for node in nodes.Output([*compile_expression(condition or "true").pieces]).find_all(nodes.Compare):
+        found += (node.expr, *(other.expr for other in node.ops if other.op not in ("in", "notin")))
+    return {node.name for node in found if isinstance(node, nodes.Name)}
+
+
+def _align_files(files: list[InputFile], earlier: Iterable[Sequence[InputFile]]) -> list[InputFile]:
+    """Sort gathered files like an earlier input that has the same values, so that the two lists can be paired."""
+    by_key = {_get_key(file.values, sorted(file.values)): file for file in files}
+    for other in earlier:
+        if files and len(other) == len(files) and other[0].values.keys() == files[0].values.keys():
+            keys = [_get_key(file.values, sorted(file.values)) for file in other]
+            if by_key.keys() == {*keys}:
+                return [by_key[key] for key in keys]
+    return files
+
+
 def _check_cell(cell: str, *, is_input: bool) -> str:
     if "*" in cell or not cell.isprintable():
         return "has * or an unprintable character"
@@ -624,56 +693,3 @@ def _split_row(row: _Row, output: ItemPath, text: str, found: Sequence[str]) -> 
 
 def _pad_number(number: re.Match[str]) -> str:
     return number[0].zfill(30)
-
-
-class SelectedInputs(NamedTuple):
-    """The result of `select_inputs`.
-
-    Attributes:
-        gathered: For each entry of `inputs` that is gathered or absent, the variables for each of its files.
-        skip_reason: Why the task is skipped, if it is.
-    """
-
-    gathered: dict[str, list[Mapping[str, Json]]]
-    skip_reason: str = ""
-
-
-def select_inputs(
-    fields: Mapping[str, Json], item: MapItem, load_results: Callable[[ItemLink, list[int]], Sequence[ItemResult]]
-) -> SelectedInputs:
-    """Decide which of its `files` an item gets, once the items that it needs have ended.
-
-    A gather leaves out what was not written, and a named list leaves out absent optional outputs. The item is skipped
-    if any other input was not written.
-    """
-    if missing := [name for name, value in item.variables.items() if value == UNKNOWN]:
-        return SelectedInputs({}, f"there is no {missing[0]}, because the split has written no files")
-    links, gathered, absent = list_links(fields), dict[str, list[Mapping[str, Json]]](), dict[str, str]()
-    results: dict[tuple[int, int], tuple[TaskState | None, OutputIndex]] = {}
-    for position, link in enumerate(links):
-        indexes = sorted(
-            {n for files in item.files.values() for _, _, writers, _ in files for of, n in writers if of == position}
-        )
-        for n, (state, found) in zip(indexes, load_results(link, indexes) if indexes else (), strict=True):
-            results[position, n] = state, (index := OutputIndex())
-            index.add(0, found)
-    for text, files in item.files.items():
-        present, skipped = [], 0
-        for path, values, writers, _ in files:
-            ran = [(links[of], *results[of, n]) for of, n in writers if results[of, n][0] is not TaskState.SKIPPED]
-            has_succeeded = all(state is TaskState.SUCCEEDED for _, state, _ in ran)
-            is_written = any(text not in link.optional_inputs or index.find(path) for link, _, index in ran)
-            skipped += bool(writers) and not ran
-            if not writers or (has_succeeded and is_written):
-                present.append(values)
-        is_gathered = not files or bool(files[0][1])
-        if files and skipped == len(files) and ("files" in fields or not is_gathered):
-            return SelectedInputs({}, f"the task that writes {format_name(files[0][0])} was skipped")
-        if is_gathered or not present:
-            gathered[text] = present
-        if not is_gathered and not present:
-            absent[text] = files[0][0]
-    for text, path in absent.items():
-        if not any(text in group and {*group} - absent.keys() for group in fields.get("named_lists", ())):
-            return SelectedInputs({}, f"the optional output {format_name(path)} was not written")
-    return SelectedInputs(gathered)

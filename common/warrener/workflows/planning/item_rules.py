@@ -92,11 +92,17 @@ class _RuleBuilder:
             spec = task.spec | {"optional": [*dict.fromkeys((*task.spec.get("optional", ()), *splits))]}
             for field in spec.keys() & {"outputs", "temporary", "optional"}:
                 spec[field] = [splits.get(text, text) for text in spec[field]]
-            self._tasks[n] = replace(task, spec=spec)
+            self._tasks[n] = task = replace(task, spec=spec)
+        if (
+            "optional" in task.spec
+            and (task.spec.get("workdir") or ("project" if "function" in task.spec else "")) == "project"
+        ):
+            message = "in the project, a file of an earlier run would count as an optional output or as part of a split"
+            self._problems.append(ValidationProblem((*task.spec_path, "outputs"), f"{message}; set workdir: private"))
 
     def build(self) -> tuple[TaskSpec, ...]:
         pending = {
-            n: self._list_sources(n, task)
+            n: self._list_sources(n, task) or ([] if task.for_each else self._list_sources(n, task, is_loose=True))
             for n, task in enumerate(self._tasks)
             if task.for_each or n in self._splits or self._list_followed(task) or _list_path_variables(task, "inputs")
         }
@@ -118,8 +124,11 @@ class _RuleBuilder:
         names = (need.task for need in task.needs if need.condition == ON_EACH)
         return [self._numbers[name] for name in names if name in self._numbers]
 
-    def _list_sources(self, n: int, task: TaskSpec) -> list[InputSource]:
-        """Return the outputs that have the form of an input, and use some of its variables in the same way."""
+    def _list_sources(self, n: int, task: TaskSpec, *, is_loose: bool = False) -> list[InputSource]:
+        """Return the outputs that have the form of an input, and use some of its variables in the same way.
+
+        With `is_loose`, the input may have text in place of the other variables, as in `{{ patient }}/tumour.bam`.
+        """
         found, own = [], {*task.for_each.variables} if task.for_each and not task.for_each.table else set()
         for path, names in _list_path_variables(task, "inputs").items():
             for read in () if own.issuperset(names) else self._parse(path.text):
@@ -127,7 +136,7 @@ class _RuleBuilder:
                     if not any(isinstance(part, Unknown) and part.source and part in [*read] for part in written):
                         continue
                     if compare_paths(read, written) > (
-                        Overlap.NONE if is_same_item(read, written) else Overlap.POSSIBLE
+                        Overlap.NONE if is_loose or is_same_item(read, written) else Overlap.POSSIBLE
                     ):
                         for writer, text in (output for output in self._outputs[written] if output[0] != n):
                             split = text if {*names} & {*list_glob_variables(text)} else ""
@@ -140,7 +149,9 @@ class _RuleBuilder:
         task = self._tasks[n]
         sources = [one for one in sources if one.split or self._tasks[one.writer].for_each]
         inputs, outputs = _list_path_variables(task, "inputs"), _list_path_variables(task, "outputs")
-        can_gather = task.kind is TaskKind.JOB and task.spec.get("outputs")
+        can_gather = task.kind is TaskKind.JOB and (
+            task.spec.get("outputs") or (task.for_each and task.for_each.group_by)
+        )
         paths = outputs if can_gather else outputs | inputs
         keys = tuple(dict.fromkeys(name for names in paths.values() for name in names))
         followed, for_each = self._choose_followed(task, keys, sources), task.for_each

@@ -28,7 +28,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.resource_suggestions import FIRST_MEMORY_BYTES
-from warrener.workflows.planning.item_paths import has_empty_name
+from warrener.workflows.planning.item_paths import ItemPath, has_empty_name
 from warrener.workflows.spec.job_files import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, ResourcesSpec, check_declared_path
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -145,6 +145,8 @@ class JobRenderer:
                     self.problems,
                     keep_deferred=self.keep_deferred,
                 )
+        for text in (text for text, files in self.context.get(GATHERED_KEY, {}).items() if not files):
+            self._entries["inputs"][text] = ItemPath(text, self.context).render(self.context)  # No leftover stands in.
         for name in _PATH_LISTS.keys() & self.job.keys():
             files = _flatten([self._entries.get(_PATH_LISTS[name], {}).get(text, text) for text in self.job[name]])
             rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from io import StringIO
@@ -40,7 +41,10 @@ def parse_table(name: str, text: str) -> Table:
         TemplateError: If the header is missing or has a name twice.
     """
     first_line = StringIO(text.lstrip("\r\n"), newline="").readline()
-    delimiter = next((one for one in "\t,;" if one in first_line), "," if name.lower().endswith(".csv") else "\t")
+    delimiter = next(
+        (one for one in "\t;," if one in re.sub(r'"[^"]*"', "", first_line)),
+        "," if name.lower().endswith(".csv") else "\t",
+    )
     records = _iter_records(name, text, delimiter)
     if (first := next(records, None)) is None:
         raise TemplateError(f"{name}:1: the table is empty; its first line must name the columns")
@@ -53,6 +57,8 @@ def parse_table(name: str, text: str) -> Table:
 
     def iter_rows() -> Iterator[TableRow]:
         for origin, cells in records:
+            if cells[0].startswith("#"):
+                raise TemplateError(f"{origin}: a table cannot have comments; delete the row, or skip it with `when`")
             if len(cells) != len(header):
                 raise TemplateError(
                     f"{origin}: the header has {len(header)} cells, but this row has {len(cells)}; "
@@ -67,6 +73,8 @@ def _iter_records(name: str, text: str, delimiter: str) -> Iterator[tuple[str, l
     reader, line = csv.reader(StringIO(text, newline=""), delimiter=delimiter, strict=True), 1
     try:
         for cells in reader:
+            if reader.line_num > line and delimiter == "\t" and any("\t" in cell for cell in cells):
+                raise TemplateError(f"{name}:{line}: a quote makes one cell of the following rows; remove it")
             if any(map(str.strip, cells)):
                 yield f"{name}:{line}", cells
             line = reader.line_num + 1
@@ -80,6 +88,12 @@ def join_tables(left: Table, right: Table) -> Table:
     A row of the first table without a partner is an error, because a misspelled sample would otherwise vanish.
     """
     common = [column for column in left.columns if column in right.columns]
+    spellings = {column.lower(): column for column in left.columns if column not in common}
+    for column in (column for column in right.columns if column.lower() in spellings):
+        other = f"'{format_name(spellings[column.lower()])}' of {left.name}"
+        raise TemplateError(
+            f"{right.name}:1: the column '{format_name(column)}' differs from {other} only in case; rename one"
+        )
 
     def iter_rows() -> Iterator[TableRow]:
         partners: defaultdict[tuple[str, ...], list[TableRow]] = defaultdict(list)

@@ -32,7 +32,7 @@ from warrener.core.validation_messages import (
     to_source_path,
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
-from warrener.workflows.planning.item_paths import UNKNOWN, list_variables
+from warrener.workflows.planning.item_paths import UNKNOWN
 from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, JobRenderer
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
@@ -79,7 +79,7 @@ def build_item_spec(
         spec["data"] = spec.pop("item_data")
     spec["item"] = item.variables
     if item.files or UNKNOWN in item.variables.values():
-        gather = {name: fields[name] for name in ("links", "named_lists") if name in fields}
+        gather = {name: fields[name] for name in ("links", "lists", "labels") if name in fields}
         spec |= {"gather": {**gather, "files": item.files}, "attempt": True}
     if "when" in fields:
         spec["when"] = fields["when"]
@@ -230,12 +230,9 @@ def build_context(
     values = unresolved_spec["known"]
     if "run_status" in unresolved_spec:
         values = {**values, "run": {**values["run"], **unresolved_spec["run_status"]}}
-    if gathered := unresolved_spec.get("gathered"):  # A gathered variable has a value for each file of its first input.
-        lists = {
-            name: [file[name] for file in files]
-            for text, files in reversed(gathered.items())
-            for name in (files[0] if files else list_variables(text))
-        }
+    if gathered := unresolved_spec.get("gathered"):
+        lists: dict[str, Json] = {name: [] for name in unresolved_spec.get("gather", {}).get("labels", ())}
+        lists |= {name: [file[name] for file in files] for files in gathered.values() if files for name in files[0]}
         values = {**values, **lists, GATHERED_KEY: gathered}
     return {**values, "tasks": results, **unresolved_spec.get("item", {}), **item}
 

@@ -131,6 +131,9 @@ class FileSelection(SpecModel):
 
     items: dict[str, ItemSelection] = Field(default={})
     """The maps that run only some of their items."""
+    companion_outputs: dict[str, list[str]] = Field(default={})
+    unordered_outputs: dict[str, dict[str, str]] = Field(default={})
+    """The `TaskFileDependencies` of these names in the whole workflow, which keep leftovers away from the jobs."""
     forced: tuple[str, ...] = ()
     """The tasks that run even if they are cached."""
     digest: DigestText

@@ -11,7 +11,8 @@ from warrener.core.json_utils import dump_json
 from warrener.core.task_states import SkipReason, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
-from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish, select_inputs
+from warrener.workflows.planning.gathered_inputs import select_inputs
+from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.map_items import ItemLink, MapItem, list_links
 from warrener.workflows.templates.filters import TemplateError
 from warrener_services.scheduler.tick.tick import Tick
@@ -49,14 +50,14 @@ def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> 
         TaskFailedError: With cause `TEMPLATE`, if its variables have no values.
     """
     fields = unresolved_spec["gather"]
-    if "files" in fields:
-        item = MapItem("", unresolved_spec["item"], files=fields["files"])
-    else:
-        try:
+    try:
+        if "files" in fields:
+            item = MapItem("", unresolved_spec["item"], files=fields["files"])
+        else:
             [item] = finish(build_items(unresolved_spec, {}, load_linked_items(tick, row.run, fields)))
-        except TemplateError as problem:
-            raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {problem}") from problem
-    selected = select_inputs(fields, item, lambda link, indexes: _load_results(tick, row.run, link, indexes))
+        selected = select_inputs(fields, item, lambda link, indexes: _load_results(tick, row.run, link, indexes))
+    except TemplateError as problem:
+        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {problem}") from problem
     if selected.skip_reason:
         tick.transition(row, TaskTransition.SKIP, cause=SkipReason.NEED, message=selected.skip_reason)
         return False

@@ -27,7 +27,7 @@ from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
-from warrener.scheduling.joins import ON_EACH, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
+from warrener.scheduling.joins import ON_EACH, ON_FINISHED, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
 from warrener.workflows.planning.generated_tasks import find_generators
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.run_admission import get_run_context
@@ -484,10 +484,18 @@ def _remove_from_run_counts(run: RunRow, rows: Mapping[int, TaskRow], rerun: set
 def _find_maps_to_relist(graph: RunGraph, rerun: set[int], fresh_maps: Collection[int]) -> set[int]:
     """Return the tasks whose inputs a rerun may change, so that the maps among them must recompute their item lists."""
     relisted = {n for need, n, condition in graph.needs if need in rerun and condition != ON_EACH}
+    relisted |= {
+        n for need, n, on in graph.needs if on == ON_FINISHED and _has_old_split(graph.rows[n], graph.rows[need])
+    }
     if not graph.are_all_final_tasks(rerun):
         relisted |= graph.final_tasks & rerun  # The old items of a `finally` map would not wait for the other tasks.
     relisted |= {row.parent for n in graph.unsuccessful if (row := graph.rows[n]).parent is not None and is_reader(row)}
     return _find_downstream(graph, {*relisted, *fresh_maps}, lambda _, condition: condition == ON_EACH)
+
+
+def _has_old_split(row: TaskRow, need: TaskRow) -> bool:
+    """Return whether a map has its items from a split that has since run again without it."""
+    return bool(row.finished_at and need.finished_at and need.finished_at > row.finished_at and need.for_each)
 
 
 def _reopen_maps(

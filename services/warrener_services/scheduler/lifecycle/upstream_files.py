@@ -104,10 +104,10 @@ def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
     for n, is_whole, is_direct in upstream:
         if n not in maps:
             found.layers.extend([Layer(n, manifests[n], is_direct)] if n in manifests else [])
-        elif not is_whole:
-            found.layers.append((maps[n], is_direct))
-        elif (task := load_task(tick, ref.run, n)) is not None and task.state in FINAL_TASK_STATES:
+        elif is_whole and (task := load_task(tick, ref.run, n)) is not None and task.state in FINAL_TASK_STATES:
             _add_whole_map(tick, found, task, maps[n], is_direct=is_direct)
+        else:  # A task that was skipped as a whole has not waited for the items of its upstream maps.
+            found.layers.append((maps[n], is_direct))
     return found
 
 

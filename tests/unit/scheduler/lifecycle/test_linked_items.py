@@ -149,3 +149,41 @@ def test_requested_files_run_exactly_the_jobs_that_they_need(case: int, tmp_path
         {*wanted}.union(*map(project.needs.__getitem__, wanted)),
         RunState.SUCCEEDED,
     )
+
+
+def start(**tasks: Any) -> RunDriver:
+    return RunDriver(tasks, kind=TaskKind.JOB)
+
+
+def write(driver: RunDriver, name: str, *found: str) -> None:
+    driver._report(name, AttemptOutcome.SUCCEEDED, files=TaskFiles(digests([name])[0], found="\n".join(found)))
+
+
+def test_item_gets_its_file_before_the_map_ends_if_an_updater_is_skipped() -> None:
+    driver = start(
+        a=step("", "a/<item>", for_each=[*"AB"]),
+        u=step("a/<item>", "a/<item>", when=False),
+        b=step("a/<item>", "b/<item>"),
+    )
+    write(driver, "a[A]")
+    assert [layer.manifest for layer in driver.get_dispatch("b[A]").layers] == digests(["a[A]"])
+
+
+@pytest.mark.parametrize(("suffix", "key", "fields"), [("", "", {}), ("<item>", "[A]", {"for_each": ["A"]})])
+def test_absent_output_drops_out_only_beside_another_of_its_task(suffix: str, key: str, fields: dict[str, Any]) -> None:
+    both = step(f"1/x{suffix} 2/x{suffix}", f"both{suffix}")
+    trim = job(outputs=both["inputs"], optional=both["inputs"][1:], cache=False, **fields)
+    driver = start(trim=trim, both=both, second=step(f"ref 2/x{suffix}", f"second{suffix}"))
+    write(driver, f"trim{key}")
+    assert (driver.running, driver.get_dispatch(f"both{key}").body["inputs"]) == ([f"both{key}"], [f"1/x{key[1:2]}"])
+
+
+@pytest.mark.parametrize(("fields", "message"), [
+    ({"env": {"NAMES": "{{ item | join(',') }}"}}, "{{ item }} is ambiguous"),
+    ({"when": "item != 'B'"}, "`when` compares item, which is the list"),
+])  # fmt: skip
+def test_gathered_variable_is_rejected_where_it_would_mislead(fields: dict[str, Any], message: str) -> None:
+    some = step("a/<item>", "b/<item>", when="item == 'B'")
+    driver = start(all=step("a/<item> b/<item>", "all", **fields), a=step("", "a/<item>", for_each=[*"AB"]), b=some)
+    driver.finish()
+    assert message in str(driver.harness.get_task(driver.run).message)

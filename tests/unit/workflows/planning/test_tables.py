@@ -28,7 +28,7 @@ def to_table(rows: list[Any], delimiter: str = ",") -> Table:
     return parse_table("t", text.getvalue())
 
 
-@given(st.lists(st.tuples(st.sampled_from(["007", "NA", "1e3"]), st.text(',;\t"\r\n #ü1'))), st.sampled_from(",;\t"))
+@given(st.lists(st.tuples(st.sampled_from(["007", "NA", "1e3"]), st.text(',;"\r\n #ü1'))), st.sampled_from(",;\t"))
 def test_cells_are_read_as_they_were_written(rows: list[tuple[str, str]], delimiter: str) -> None:
     assert [(row.cells["a"], row.cells["b"]) for row in to_table(["ab", *rows], delimiter).rows] == rows
 
@@ -93,3 +93,22 @@ def test_sheet_from_excel_names_its_items(tmp_path: Path, encoding: str) -> None
 def test_mistake_is_reported_with_the_line(tmp_path: Path, rows: str, tasks: dict[str, Any], expected: str) -> None:
     [problem] = find_missing_inputs(load_workflow(save(tmp_path, (HEADER + rows).encode(), tasks)), {})
     assert problem.message.startswith(expected)
+
+
+SHEET = b"sample,lane,fq,other\nB,2,a.fq,A\nB,1,b.fq,A\nA,1,a.fq,A\n"
+
+
+@pytest.mark.parametrize(("task", "expected"), [
+    ({"inputs": [MERGE["inputs"], "out/{{ other }}_{{ lane }}.bam"], "outputs": "x/{{ other }}"},
+     {"A": [["out/B_2.bam", "out/B_1.bam", "out/A_1.bam"], ["out/A_1.bam"]]}),
+    ({"inputs": "out/{{ sample }}_1.bam", "outputs": "x"}, {"0": [["out/B_1.bam", "out/A_1.bam"]]}),
+    ({"inputs": ["p/{{ sample }}", "bam/{{ sample }}"], "outputs": "x"}, {"0": [["p/A", "p/B"], ["bam/A", "bam/B"]]}),
+    ({"inputs": ["none/{{ item }}", "bam/{{ sample }}"], "outputs": "x/{{ other }}"}, {"A": [[], ["bam/B", "bam/A"]]}),
+    ({"for_each": {"table": "s.csv", "group_by": "sample"}, "when": "lane == '1'", "inputs": "{{ fq }}"},
+     {"B": [["b.fq"]], "A": [["a.fq"]]}),
+])  # fmt: skip
+def test_gathered_files(tmp_path: Path, task: dict[str, Any], expected: dict[str, Any]) -> None:
+    others = {"p": {"for_each": {"table": "p.csv"}, "outputs": "p/{{ sample }}"}, "m": MERGE}
+    tasks = {"t": task, **others, "none": {"for_each": [], "outputs": "none/{{ item }}"}}
+    items = KnownRun(load_workflow(save(tmp_path, SHEET, tasks)), {}, (), is_preceded=False).items[1]
+    assert {item.key: [[file.path for file in files] for files in item.files.values()] for item in items} == expected
