@@ -355,7 +355,7 @@ class _ItemBuilder:
                 gathered |= source.names - keys - self._own_columns
         if keys - columns and not self._is_partial:  # The source that would have the key has no items.
             return []
-        members: defaultdict[Hashable, list[_Row]] = defaultdict(list)
+        members: defaultdict[tuple[int, tuple[str, ...]], list[_Row]] = defaultdict(list)
         firsts: dict[Hashable, _Row] = {}
         varying: set[str] = set()
         for n, row in rows:

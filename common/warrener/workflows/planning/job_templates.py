@@ -165,7 +165,7 @@ class JobRenderer:
             try:
                 references = compile_template(text).references
                 if self.hides_resources and "resources" in references.names:
-                    return {"text": text, "values": _select_values(references, self.context)}
+                    return {"text": text, "values": _list_values(text, self.context, self.budget)}
                 if not (self.keep_deferred and references.is_deferred) and references.names.isdisjoint(
                     self._unavailable
                 ):
@@ -272,6 +272,17 @@ def describe_commands(
     return {name: value for name, value in rendered.items() if name in _FIELDS_WITH_JOB_VARIABLES}
 
 
+def _list_values(text: str, context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
+    """Return the value of each template in a text, or for one that reads `resources`, the other values that it uses."""
+    return [
+        _select_values(references, context)
+        if "resources" in (references := Template.from_expression(piece).references).names
+        else _describe_files(evaluate(piece, context, budget))
+        for piece in compile_template(text).pieces
+        if not isinstance(piece, str)
+    ]
+
+
 def _select_values(references: TemplateReferences, context: Mapping[str, Json]) -> dict[str, Json]:
     values = {name: _describe_files(context.get(name)) for name in references.names - {"resources"}}
     fields = {"params": references.params, "run": references.run | references.run_status, "tasks": references.tasks}
@@ -283,6 +294,8 @@ def _select_values(references: TemplateReferences, context: Mapping[str, Json]) 
 def _describe_files(value: Json) -> Json:
     if isinstance(value, FileList):
         return [[*map(_describe_files, value)], {name: _describe_files(one) for name, one in value.names.items()}]
+    if isinstance(value, (list, tuple)):
+        return [*map(_describe_files, value)]
     return value.parts if isinstance(value, FilePattern) else value
 
 
