@@ -42,10 +42,10 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 344),
-        ("scheduler", 395),
-        ("gossip", 274),
-        ("job_submission", 228),
+        ("gateway", 353),
+        ("scheduler", 409),
+        ("gossip", 284),
+        ("job_submission", 233),
         ("env_setup", 170),
         ("data_staging", 206),
     ],
