@@ -383,6 +383,9 @@ class JobFiles:
             warnings.append(
                 f"ignored {format_names(ignored)} in the workflow's directory, where only tasks should write"
             )
+        forms = PathPatterns(form for form in spec.upstream_outputs if "/" in form.partition("*")[0])
+        if taken := [entry.path for entry in entries if entry.task == NO_TASK and entry.path in forms]:
+            warnings.append(f"took {format_names(taken)} from the workflow's directory, because no task has written it")
         if conflicts := resolved.inputs.conflicts:
             note = f"note: left out {format_names(conflicts)}, which several upstream tasks have written independently"
             assignment.log("stderr", f"{note}\n")

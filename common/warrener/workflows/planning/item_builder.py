@@ -287,10 +287,10 @@ class _ItemBuilder:
         elif fields.keys() & {"source", "over", "matrix"}:
             if fields.keys() & {"lines", "json_lines"}:
                 [(name, text)] = listed or ()
-                most = fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1)
-                listed = [*islice(iter_lines(name, text, is_json="json_lines" in fields), most + 1)]
-                if len(listed) > most:
-                    raise TemplateError(f"{name} has more than {most:,} lines; raise max_items if this is intended")
+                limit = fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1)
+                listed = [*islice(iter_lines(name, text, is_json="json_lines" in fields), limit + 1)]
+                if len(listed) > limit:
+                    raise TemplateError(f"{name} has more than {limit:,} lines; raise max_items if this is intended")
             given = fields if listed is None else {**fields, "over": listed}
             try:
                 values = resolve_values(given, self._context, TemplateOutputBudget(self._eval_budget, MAX_ITEMS_CHARS))
@@ -312,10 +312,12 @@ class _ItemBuilder:
         names = [column for column in table.columns if column.isidentifier() and column not in RESERVED_NAMES]
         headers = ", ".join(f"{file}:1" for file, _ in files)
         self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=headers))
-        most = MAX_ITEM_EDGES if "group_by" in self._fields else self._fields.get("max_items", DEFAULT_MAX_ITEMS)
+        limit = MAX_ITEM_EDGES if "group_by" in self._fields else self._fields.get("max_items", DEFAULT_MAX_ITEMS)
         for count, (cells, origin) in enumerate(table.rows, 1):
-            if count > most:
-                raise TemplateError(f"{origin}: there are more than {most:,} rows; raise max_items if this is intended")
+            if count > limit:
+                raise TemplateError(
+                    f"{origin}: there are more than {limit:,} rows; raise max_items if this is intended"
+                )
             yield MapItem("", {name: cells, **{column: cells[column] for column in names}}, origin=origin)
 
     def _check_columns(self, first: MapItem) -> None:

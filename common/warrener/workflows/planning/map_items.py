@@ -377,8 +377,8 @@ def build_listing(spec: Mapping[str, Json], context: Mapping[str, Json], task_qu
         glob = render(source["pattern"])
         if list_wildcards(glob) != list_wildcards(source["pattern"]) or "{{" in glob or get_glob_error(glob):
             raise TemplateError(f"the glob is {describe_value(glob)}, but a value in a glob cannot contain *, {{ or }}")
-        most = min(MAX_GLOB_MATCHES, fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1))
-        return ListingSpec(source=source | {"pattern": glob, "task_queue": task_queue}, max_items=most)
+        limit = min(MAX_GLOB_MATCHES, fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1))
+        return ListingSpec(source=source | {"pattern": glob, "task_queue": task_queue}, max_items=limit)
     files = [*map(render, source["files"])]
     for message in filter(None, map(get_item_file_error, files)):
         raise TemplateError(message)
