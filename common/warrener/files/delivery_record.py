@@ -28,6 +28,7 @@ class Publication(NamedTuple):
         variants: The forms of the outputs whose paths differ between runs, such as `daily/*.csv`, each with what
             identifies this run's paths, such as the day. A run removes only the files of its own variant.
         is_partial: Whether the run has failed, and so has only some of its results. It then removes nothing.
+        may_be_empty: The positions of the `patterns` that are replaced even if they select nothing.
     """
 
     workflow: str
@@ -36,6 +37,7 @@ class Publication(NamedTuple):
     logical_time: str = ""
     variants: Sequence[tuple[str, str]] = ()
     is_partial: bool = False
+    may_be_empty: Sequence[int] = ()
 
     def get_owner(self, path: str) -> str:
         """Return a name for the runs whose results at a path replace each other."""
@@ -131,8 +133,12 @@ class DeliveryRecord:
             if newer:
                 superseded[entry.path] = newer[0]
         paths, stale = {entry.path for entry in entries}, list[str]()
-        # A pattern without any results keeps the earlier ones, because its tasks were skipped.
-        replaced = PathPatterns([each for each in run.patterns if any(is_selected(path, each) for path in paths)])
+        # A pattern without any results keeps the earlier ones, unless that is due to optional outputs.
+        replaced = PathPatterns(
+            each
+            for n, each in enumerate(run.patterns)
+            if n in run.may_be_empty or any(is_selected(path, each) for path in paths)
+        )
         for path in () if run.is_partial else sorted(self._paths.keys() - paths, reverse=True):
             owners, owner = self._paths[path].owners, run.get_owner(path)
             if owner in owners and path in replaced and newer_units.keys().isdisjoint(list_units(path)):

@@ -125,7 +125,14 @@ def describe_publication(spec: StageTaskSpec, workflow: str, run: str) -> Public
         )
         for variant in spec.variants
     ]
-    return Publication(workflow, run, [*map(normalize_path, spec.publish.files)], logical_time, variants)
+    return Publication(
+        workflow,
+        run,
+        [*map(normalize_path, spec.publish.files)],
+        logical_time,
+        variants,
+        may_be_empty=spec.may_be_empty,
+    )
 
 
 def select_published(outputs: FileView, patterns: Sequence[str], *, has_links: bool = True) -> list[Entry]:

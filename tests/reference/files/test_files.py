@@ -43,4 +43,4 @@ def test_results_equal_those_of_plain_bash() -> None:
     ],
 )
 def test_results_equal_those_of_plain_bash_in_every_installation(options: Options) -> None:
-    check_seeds(options, [0, 60, 101])
+    check_seeds(options, [0, 60, 237])

@@ -97,6 +97,8 @@ class TaskFileDependencies:
     """The inputs that must be an output of a linked item, which may be skipped or may not write it."""
     unordered_outputs: dict[str, str] = field(default_factory=dict)
     """For a map over a generated table, the outputs that its cells must not name, each with its task."""
+    may_be_empty: tuple[int, ...] = ()
+    """See `StageTaskSpec.may_be_empty`."""
     temporary_writers: set[int] = field(default_factory=set)
     """The writers whose temporary outputs the task may read."""
     produced_listings: frozenset[str] = frozenset()
@@ -449,6 +451,7 @@ class _EdgeBuilder:
                 check_cpu_limit()
                 self._add_dependencies(n, by_reader[n])
         self._check_named_files()
+        self._mark_optional_results(matches)
         cells = [
             m
             for m in found
@@ -459,6 +462,17 @@ class _EdgeBuilder:
             if not order.is_before(read.n, written.n) and not order.is_before(written.n, read.n):
                 self._results[read.n].unordered_outputs[to_stars(written.pattern)] = self._tasks[written.n].name
         return dict(self._results)
+
+    def _mark_optional_results(self, matches: Sequence[_Match]) -> None:
+        """Find the entries of `publish` for which no file at all is a result, so that earlier files must go."""
+        readers: defaultdict[int, list[int]] = defaultdict(list)
+        for match in matches:
+            readers[match.written.n].append(match.read.n)
+        optional = find_downstream({n for n in readers if "optional" in self._tasks[n].spec}, readers.__getitem__)
+        for read, written, *_ in matches:
+            task = self._tasks[read.n]
+            if task.name == PUBLISH_TASK_NAME and written.n in optional and self._tasks[written.n].when is None:
+                self._results[read.n].may_be_empty += (int(read.path.location[-1]),)
 
     def _check_named_files(self) -> None:
         """Handle the outputs of other jobs that a command names without declaring them, and so without an edge.

@@ -523,6 +523,8 @@ class StageTaskSpec(WorkflowDirectorySpec):
     """What the task that is added for the workflow's `publish` field delivers, instead of `items`."""
     variants: SkipJsonSchema[tuple[OutputVariantSpec, ...]] = ()
     """The published outputs that do not replace those of other runs."""
+    may_be_empty: SkipJsonSchema[tuple[int, ...]] = ()
+    """The positions of the entries of `publish` whose files depend on an optional output or a split."""
     is_requested: SkipJsonSchema[bool] = False
     """Whether a user has asked for the files of `publish`, so that each of them must exist."""
     logical_time: SkipJsonSchema[str | None] = None
