@@ -161,7 +161,7 @@ def run(
 
 def _build_selector(file: str, outputs: list[str], *, force: bool) -> Selector:
     from warrener.client.requests import is_python_workflow
-    from warrener.workflows.requested_files import select_files
+    from warrener_services.cli.requested_files import select_files
 
     if file == "-" or is_python_workflow(file):
         advice = "to set a parameter, write -p NAME=VALUE"

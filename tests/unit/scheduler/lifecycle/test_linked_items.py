@@ -18,7 +18,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.requested_files import select_files
+from warrener_services.cli.requested_files import select_files
 from warrener_services.scheduler.lifecycle import maps
 
 
