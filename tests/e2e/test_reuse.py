@@ -216,16 +216,14 @@ def test_inputs_are_checked_with_the_variables_of_a_command_that_has_ended(
         project.client.cancel(run)
 
 
-def test_rerun_is_rejected_after_an_edit_of_an_item_file_or_a_move_of_the_project(project: Project) -> None:
+def test_rerun_notices_an_edited_item_file_and_is_rejected_after_a_move_of_the_project(project: Project) -> None:
     task = "{for_each: {lines: samples.txt}, outputs: 'o/{{ item }}', shell: 'touch {{ outputs }}'}"
     project.write("w.yaml", f"workflow: listed\npublish: [o/]\ntasks:\n  a: {task}")
     project.write("samples.txt", "A\n")
     run = project.client.submit(project.root / "project/w.yaml").wait().id
     assert project.client.check_inputs(run) == ""
     project.write("samples.txt", "C\n")
-    for options in ({}, {"fresh_items": True, "skip_downstream": True}):
-        with pytest.raises(ConflictError, match=r"samples.txt has changed .* --with FILE"):
-            project.client.rerun(run, ["a"], **options)
+    assert project.client.check_inputs(run) == "samples.txt changed (read by a)"
     moved = (project.root / "project").rename(project.root / "moved")
     for skip_downstream in (False, True):
         with pytest.raises(ConflictError, match=r"has been moved.* --with FILE"):
