@@ -326,7 +326,7 @@ class _Timeline:
 def _build_items(task: TaskRow, first: int, chunks: Sequence[MapItemChunkRow]) -> Iterator[TaskRow]:
     """Yield a row for each item of a map, numbered from `first`."""
     policy = get_item_policy(task)
-    items = (item for chunk in sorted(chunks, key=lambda chunk: chunk.first) for item in json.loads(chunk.items))
+    items = (key for chunk in sorted(chunks, key=lambda chunk: chunk.first) for key, *_ in json.loads(chunk.items))
     for n, item in enumerate(items, start=first):
         spec: Mapping[str, Any] = {"argv": [task.name, item], "target": "hpc"}
         yield replace(

@@ -27,6 +27,7 @@ JOB = {
     "files": {"f": "a"},
     "inputs": ["i"],
     "outputs": ["o"],
+    "optional": ["o"],
     "before": {"argv": ["a"]},
     "after": {"shell": "a", "timeout": "1m"},
     "checkpoint": {"signal": "INT", "stop_grace_period": "1m"},
@@ -49,7 +50,7 @@ TASKS: dict[str, Any] = {
         "together": {"with": "job", "by": "host"},
         "needs": ["job"],
     },
-    "function": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"], "optional": ["t"]},
+    "function": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"]},
     "timed": call(
         timeout="1h",
         lease="1m",
@@ -140,7 +141,13 @@ def test_sample_workflow_covers_every_text_field() -> None:
     }
     known = [*JobSpec.model_fields.items(), *WorkflowFieldsSpec.model_fields.items()]
     set_by_warrener = {name for name, field in known if SkipJsonSchema() in field.metadata}
-    assert fields - used - without_text - set_by_warrener == {"description", "external", "shell", *SOFTWARE_FIELDS}
+    assert fields - used - without_text - set_by_warrener == {
+        "description",
+        "external",
+        "include",
+        "shell",
+        *SOFTWARE_FIELDS,
+    }
 
 
 @pytest.mark.expensive
