@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy
 
-from warrener.db import postgresql, sqlite
+from warrener.db import postgresql
 
 
 class _StatementCache:
@@ -27,6 +27,5 @@ create_engine = partial(sqlalchemy.create_engine, execution_options={"compiled_c
 
 
 def share_compiled_statements() -> None:
-    """Make all stores of this process use one cache."""
-    for module in (sqlite, postgresql):
-        vars(module)["create_engine"] = create_engine
+    """Make all PostgreSQL stores of this process use one cache, as the SQLite stores do anyway."""
+    vars(postgresql)["create_engine"] = create_engine

@@ -14,11 +14,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 from weakref import WeakValueDictionary
 
 from sqlalchemy import URL, Connection, Engine, create_engine, event
 from sqlalchemy.exc import OperationalError
+from sqlalchemy.util import LRUCache
 
 from warrener.core.errors import StoreRejectedError, StoreUnavailableError
 from warrener.db.base import Transaction
@@ -160,11 +161,27 @@ class InlineSqliteDriver:
         """Do nothing, because the engine belongs to its creator and must survive simulated crashes."""
 
 
+class _StatementCache:
+    """Lets all engines share their compiled statements, because a local server opens a store for every command.
+
+    SQLAlchemy's keys start with the engine's own dialect object, which this cache ignores.
+    """
+
+    _compiled: ClassVar[LRUCache[tuple[Any, ...], Any]] = LRUCache(1_000)
+
+    def get(self, key: tuple[Any, ...]) -> Any:
+        return self._compiled.get(key[1:])
+
+    def __setitem__(self, key: tuple[Any, ...], compiled: Any) -> None:
+        self._compiled[key[1:]] = compiled
+
+
 def create_sqlite_engine(path: str) -> Engine:
     """Create an engine for a database file."""
     engine = create_engine(
         URL.create("sqlite", database=path),
         connect_args={"timeout": 30, "check_same_thread": False, "cached_statements": 256},
+        execution_options={"compiled_cache": _StatementCache()},
         hide_parameters=True,  # Errors are logged, and submitted values must not appear in the log.
     )
     configure_connections(engine)
