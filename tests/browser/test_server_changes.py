@@ -1,4 +1,4 @@
-"""One open page while `warrener run` and `warrener ui` replace each other's embedded servers."""
+"""One open page while `warrener ui` keeps the server on which `warrener run` starts and stops the scheduler."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from playwright.async_api import Browser, expect
 
 from tests.support.browser import RECORD_CONNECTION_STATES, BrowserProblems, open_page
 from tests.support.terminal import Terminal
-from tests.support.waiting import wait_until
-from warrener.client.state_directory import read_record
 
 WORKFLOW = """\
 workflow: gated
@@ -25,22 +23,13 @@ tasks:
 
 
 @pytest.mark.timeout(600)
-async def test_page_stays_live_while_servers_replace_each_other(
+async def test_page_stays_live_while_commands_come_and_go(
     tmp_path: Path, browser: Browser, problems: BrowserProblems
 ) -> None:
-    # A request can reach a server that is just stopping.
-    problems.allow("^request failed: GET", "^HTTP 503: GET")
     (project := tmp_path / "project").mkdir()
     (project / "gated.yaml").write_text(WORKFLOW)
     terminal = Terminal.create(project, HOME=str(tmp_path), PROJECT=str(project))
     del terminal.environment["WARRENER_STATE"]
-
-    async def wait_for_read_only_server() -> None:
-        await wait_until(
-            lambda: asyncio.to_thread(read_record, project / ".warrener"),
-            lambda record: record and record.mode == "read-only",
-            timeout_s=120,
-        )
 
     with ExitStack() as stack:
 
@@ -63,7 +52,6 @@ async def test_page_stays_live_while_servers_replace_each_other(
             await page.evaluate(RECORD_CONNECTION_STATES)
 
             (project / "first").touch()
-            await wait_for_read_only_server()
             await expect(states).to_have_text(["Succeeded"])
             await expect(connection).to_have_attribute("data-state", "live")
 
@@ -77,7 +65,6 @@ async def test_page_stays_live_while_servers_replace_each_other(
             await page.locator('main a[href$="/tasks/wait"]').first.click()
             await expect(page.locator(".log-line")).to_have_count(1)
             (project / "second").touch()
-            await wait_for_read_only_server()
             await expect(page.locator(".log-line").last).to_contain_text("ended")
             await expect(page.locator(".page-title .state")).to_have_text("Succeeded")
             await expect(connection).to_have_attribute("data-state", "live")

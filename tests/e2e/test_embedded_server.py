@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -20,9 +21,10 @@ from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
 from warrener.client.embedded import connect, start_early
-from warrener.client.state_directory import read_record
+from warrener.client.state_directory import connect_to_server, hold_start_lock, read_record
 from warrener.core.errors import InvalidSettingsError
 
+IDLE = "WARRENER_IDLE_TIMEOUT"
 BLOCKING = """\
 workflow: blocking
 tasks:
@@ -96,7 +98,7 @@ def test_killed_client_leaves_no_process_and_its_run_waits_for_variables(
         "with connect(None) as connection: connection.client.submit('blocking.yaml').wait()"
     )
     monkeypatch.setenv("WARRENER_SLOTS", "1")  # The waiting run must leave it to the other one.
-    with subprocess.Popen([sys.executable, "-P", "-c", script]) as process:
+    with subprocess.Popen([sys.executable, "-P", "-c", script], env=os.environ | {IDLE: "1h"}) as process:
         try:
             (job,) = wait_until_sync(lambda: list_job_pids(project), timeout_s=90)
             server = get_server_pid(project)
@@ -109,9 +111,7 @@ def test_killed_client_leaves_no_process_and_its_run_waits_for_variables(
         (waiting,) = client.list_runs().runs
         assert waiting.state == "running"
         assert not is_running(server)
-        record = read_record(project / ".warrener")
-        assert record is not None
-        assert record.mode == "read-only"
+        assert client.get_status(waiting.id).interruption
         client.submit({"workflow": "other", "tasks": {"a": {"argv": ["true"]}}}).result(timeout=90)
         server = get_server_pid(project)
         assert "environment variables" in client.explain_run(waiting.id).model_dump_json()
@@ -230,26 +230,61 @@ def test_dry_run_starts_no_scheduler_and_opens_nothing_that_project_file_names(p
     assert not (project / ".warrener/site/spool").exists()
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("event", ["nothing", "killed", "environment changed", "not needed"])
-def test_preloaded_process_becomes_the_server_or_leaves_nothing(
-    project: Path, monkeypatch: pytest.MonkeyPatch, event: str
-) -> None:
-    others = set(psutil.Process().children())
+def test_server_of_a_new_project_leaves_nothing_if_it_is_not_needed(project: Path) -> None:
     with start_early(project):
-        (preloaded,) = set(psutil.Process().children()) - others
-        if event == "killed":
-            preloaded.kill()
-            wait_until_sync(lambda: not is_running(preloaded.pid))
-        if event == "environment changed":
-            monkeypatch.setenv("CHANGED", "1")
-        if event != "not needed":
-            with connect(project) as connection:
-                assert connection.client.list_runs().runs == []
-                assert (get_server_pid(project) == preloaded.pid) == (event == "nothing")
-                assert Path(f"/proc/{get_server_pid(project)}/fd/2").readlink().name == "server.log"
-    assert not is_running(preloaded.pid)
-    assert (project / ".warrener").exists() == (event != "not needed")
+        server = get_server_pid(project)
+    assert not is_running(server)
+    assert not (project / ".warrener").exists()
+
+
+def test_server_stays_for_later_commands_until_one_differs(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(slots: int) -> int:
+        with start_early(project, slots=slots), connect(project, slots=slots) as connection:
+            connection.client.submit(workflow).result(timeout=90)
+            assert {worker.slots for worker in connection.client.list_workers()} == {slots}
+        return get_server_pid(project)
+
+    workflow = {"workflow": "w", "tasks": {"a": {"shell": 'echo $$ >> "$PROJECT/starts"'}}}
+    monkeypatch.setenv(IDLE, "1h")
+    monkeypatch.setenv("WARRENER_SLOTS", "1")
+    first = run(3)
+    assert (run(1), len(list_job_pids(project)), psutil.Process(first).children()) == (first, 2, [])
+    monkeypatch.setenv("SSH_AUTH_SOCK", "/another/agent")
+    with connect(project, read_only=True):
+        second = get_server_pid(project)
+    assert second != first
+    shutil.rmtree(project / ".warrener")
+    wait_until_sync(lambda: not (is_running(first) or is_running(second)))
+    assert not (project / ".warrener").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("event", ["down", "up", "other host", "moved", "updated", "timeout", "CI", "SLURM_JOB_ID"])
+def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, event: str) -> None:
+    monkeypatch.delenv(IDLE)
+    monkeypatch.delenv("CI", raising=False)
+    monkeypatch.setenv("PYTHONUSERBASE", str(tmp_path))
+    monkeypatch.setenv({"timeout": IDLE}.get(event, event), "1")
+    state, terminal = project / ".warrener", Terminal(project, dict(os.environ))
+    with connect(project):
+        server = get_server_pid(project)
+    match event:
+        case "down":
+            assert f"Stopped the embedded server (process {server})" in terminal.check_output("down")
+        case "up":
+            with terminal.start_until("Ctrl-C to stop", "up") as (up, _):
+                assert "Stopped `warrener up`" in terminal.check_output("down")
+                assert up.wait() == 0
+        case "other host":
+            monkeypatch.setattr("socket.gethostname", lambda: "login2")
+            with hold_start_lock(state):
+                assert connect_to_server(state) is None
+        case "moved":
+            state.rename(project / "moved")
+        case "updated":
+            Path(sysconfig.get_path("purelib", "posix_user", {"userbase": tmp_path})).mkdir(parents=True)
+    wait_until_sync(lambda: not is_running(server))
+    assert state.exists() == (event != "moved")
 
 
 def test_failed_start_gives_the_reason(project: Path) -> None:

@@ -46,14 +46,6 @@ def get_server(terminal: Terminal) -> ServerRecord | None:
     return read_record(terminal.directory / ".warrener")
 
 
-def wait_for_read_only_server(terminal: Terminal) -> ServerRecord:
-    found = wait_until_sync(
-        lambda: get_server(terminal), lambda record: record and record.mode == "read-only", timeout_s=90
-    )
-    assert found is not None
-    return found
-
-
 @contextmanager
 def log_in(screen: str) -> Iterator[httpx.Client]:
     """Yield a client that has opened the login link on a screen, and that sends what a browser's script would."""
@@ -70,7 +62,10 @@ def log_in(screen: str) -> Iterator[httpx.Client]:
 
 
 def get_last_run(browser: httpx.Client) -> dict[str, str]:
-    return browser.get("/api/v1/runs/last").raise_for_status().json()
+    """Return the latest run. Like an open page, try again while one server replaces another."""
+    return wait_until_sync(
+        lambda: browser.get("/api/v1/runs/last").raise_for_status().json(), ignore=httpx.HTTPError, timeout_s=90
+    )
 
 
 @pytest.mark.slow
@@ -89,10 +84,8 @@ def test_browser_follows_servers_and_looking_resumes_nothing(terminal: Terminal)
             assert (run["state"], run["interruption"], f"/runs/{run['id']}#" in screen) == ("running", "", True)
 
             command.kill()
-            # No connection is refused, although the server stops and another one starts.
             run = wait_until_sync(lambda: get_last_run(browser), lambda run: run["interruption"], timeout_s=90)
             assert (run["state"], "warrener run" in run["interruption"]) == ("running", True)
-            assert wait_for_read_only_server(terminal)
 
             with other.start_until("wait | begun", "run", "gated.yaml") as (resumed, _):
                 assert get_last_run(browser)["interruption"] == ""
@@ -102,12 +95,12 @@ def test_browser_follows_servers_and_looking_resumes_nothing(terminal: Terminal)
             assert (run["state"], "was interrupted" in run["interruption"]) == ("cancelled", True)
             assert set(starts.read_text().splitlines()) == {"hi"}
 
+            count = len(starts.read_text().splitlines())
             rerun = browser.post("/api/v1/runs/last/rerun", json={})
             assert (rerun.status_code, rerun.json().get("pending")) == (202, ""), rerun.text
-            wait_until_sync(lambda: "from ui" in starts.read_text(), timeout_s=90)
+            wait_until_sync(lambda: len(starts.read_text().splitlines()) > count, timeout_s=90)
             (terminal.directory / "go").touch()
-            wait_for_read_only_server(terminal)
-            assert get_last_run(browser)["state"] == "succeeded"
+            wait_until_sync(lambda: get_last_run(browser)["state"] == "succeeded", timeout_s=90)
 
             ui.send_signal(signal.SIGINT)
             assert (ui.communicate()[0], ui.returncode) == ("", 0)
@@ -129,8 +122,8 @@ def test_other_commands_neither_use_stale_settings_nor_end_the_ui(terminal: Term
     assert "To see it in a browser: warrener ui " in terminal.check_output("run", "gated.yaml")
     with terminal.start_until("Ctrl-C to stop", "ui") as (ui, screen), log_in(screen) as browser:
         first = get_server(terminal)
+        terminal.environment["WARRENER_SLOTS"] = "7"
         terminal.check_output("runs")
-        assert "#code=" in terminal.check_output("ui")
         assert get_server(terminal) == first
         terminal.check_output("run", "gated.yaml", "--dry-run")
         assert get_server(terminal) not in (first, None)
@@ -139,10 +132,13 @@ def test_other_commands_neither_use_stale_settings_nor_end_the_ui(terminal: Term
         with terminal.run_up() as banner:
             assert f"web UI      {str(browser.base_url).rstrip('/')} (to log in: warrener ui)" in banner
             assert get_last_run(browser)["state"] == "succeeded"
+        get_last_run(browser)
         submitted = browser.post("/api/v1/runs", json={"workflow": "workflow: w\ntasks: {t: {shell: 'true'}}"})
         assert submitted.status_code == 202, submitted.text
         wait_until_sync(lambda: get_last_run(browser)["state"] == "succeeded", timeout_s=90)
         assert ui.poll() is None
+        terminal.check_output("down")
+        assert ui.wait() == 0
 
 
 @pytest.mark.slow
@@ -181,7 +177,7 @@ def test_project_file_cannot_let_its_author_in(terminal: Terminal, line: str) ->
 
 
 @pytest.mark.slow
-def test_read_only_server_of_a_cloned_project_keeps_its_author_out_of_a_watched_port(terminal: Terminal) -> None:
+def test_dry_run_of_a_cloned_project_keeps_its_author_out_of_the_web_ui(terminal: Terminal) -> None:
     state, token = terminal.directory / ".warrener", "t" * 32
     state.mkdir(mode=0o700)
     (state / "server.lock").touch()

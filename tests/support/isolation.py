@@ -60,6 +60,7 @@ def isolate_process() -> None:
     os.environ.pop("XDG_CACHE_HOME", None)
     os.environ["HOME"] = os.environ[HOME_VARIABLE] = str(home)
     os.environ["WARRENER_STATE"] = str(get_default_state_dir())
+    os.environ["WARRENER_IDLE_TIMEOUT"] = "0"
     _isolate_ssh(home)
 
 

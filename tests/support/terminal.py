@@ -32,7 +32,7 @@ class Terminal:
         """Create a terminal whose installation keeps its state in `directory`."""
         clean = {name: value for name, value in os.environ.items() if not name.startswith(_EXCLUDED_VARIABLES)}
         ours = {"WARRENER_STATE": str(directory / "state"), "WARRENER_LOAD_THROTTLE": "false", "TERM": "xterm"}
-        return cls(directory, clean | ours | settings)
+        return cls(directory, clean | ours | {"WARRENER_IDLE_TIMEOUT": "0"} | settings)
 
     def run(self, *args: str, typed: str = "", **env: str) -> subprocess.CompletedProcess[str]:
         """Run a `warrener` command with `typed` as its input. `env` holds additional environment variables."""

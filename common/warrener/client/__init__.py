@@ -8,6 +8,7 @@
     async_connection.py         the same two for asyncio
     workflow_files.py           loads a workflow from a YAML or Python file
     embedded.py                 `connect`, which starts an embedded server if there is no other
+    fingerprint.py              tells whether a running server suits a command
     local_server.py             a client's session with a server on this host
     state_directory.py          finds and locks a project's state directory
     runner.py                   runs a workflow to its end, as `warrener run` does

@@ -65,7 +65,7 @@ class GatewayConnection(ABC):
         """Prepare for sending a workflow, which creates a project if there is no server.
 
         Args:
-            submits: Whether a run will be submitted. This avoids starting a read-only server for the workflow's code.
+            submits: Whether a run will be submitted. The scheduler then starts at once.
         """
         if self._session is not None and self._session.is_automatic:
             self._session.allow_new_project()
@@ -76,8 +76,8 @@ class GatewayConnection(ABC):
         """Send a request, with retries, and return the body of the response."""
         check_no_token(content := request.content, self.token)
         retrier = RequestRetrier(request, self._overload_timeout_s)
-        if self._session is not None and self._session.is_automatic and request.needs_full_server:
-            self._session.require_full_server()
+        if self._session is not None and self._session.is_automatic and request.needs_scheduler:
+            self._session.require_scheduler()
             if (runs := request.affected_runs) is not None:
                 self._session.keep_running(runs)
         while True:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client.local_server import LocalServerSession, is_gateway_configured, preload_server
+from warrener.client.local_server import LocalServerSession, is_gateway_configured
 from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.config_file import Configuration, load_configuration
 from warrener.config.target_address import LOCAL_TYPE, describe_target
@@ -33,7 +33,7 @@ class Connection:
 
     Attributes:
         client: The client for the server. If an embedded server dies, the client's next request restarts it.
-        is_embedded: Whether the server stops when its last client has left. Unfinished runs are then interrupted.
+        is_embedded: Whether the scheduler stops when its last client has left. Unfinished runs are then interrupted.
         state_dir: The state directory of an embedded server or of `warrener up`, or `None` for a configured gateway.
         target: The name of the target for new runs, or `None` to let the server decide.
         is_target_chosen: Whether the user has asked for that target, with a flag or a setting.
@@ -75,8 +75,8 @@ def connect(
     """Connect to a server, and start an embedded one if necessary.
 
     The first of these is used: the configured gateway, the server that runs on the project's state directory, a
-    `warrener up` that runs on the default state directory, and a new embedded server. When the last client of an
-    embedded server leaves this context, it waits until the server has stopped.
+    `warrener up` on the default state directory if the project has no state, and a new embedded server. When the last
+    client of an embedded server leaves this context, it waits until the jobs on this machine have stopped.
 
     Args:
         directory: The directory of the workflow file. The project's state directory is `.warrener` in it, unless the
@@ -87,7 +87,7 @@ def connect(
         target: Where jobs run, instead of the setting `target`. On a shared server, it is the name of a target.
         batch_options: Options for the batch system, which are added to the setting `batch_options`.
         keep_running: Whether an embedded server keeps running afterwards, until its runs have finished.
-        read_only: Whether the client only reads. A new server then neither resumes runs nor starts scheduled ones.
+        read_only: Whether the client only reads. It then neither resumes runs nor starts scheduled ones.
 
     Raises:
         InvalidSettingsError: If a setting, the state directory or the target cannot be used.
@@ -144,24 +144,29 @@ def _is_second_interrupt(error: BaseException | None) -> bool:
 
 @contextmanager
 def start_early(
-    directory: Path, *, profile: str | None = None, slots: int | None = None, target: str | None = None
+    directory: Path,
+    *,
+    profile: str | None = None,
+    slots: int | None = None,
+    target: str | None = None,
+    read_only: bool = False,
 ) -> Iterator[None]:
     """Let a project's embedded server start while the caller prepares to `connect` with the same arguments.
 
-    In a directory without state, the server only imports its modules, so that an invalid workflow leaves nothing
-    behind. Problems are left for `connect` to report.
+    If nothing connects, because the workflow is invalid, a new state directory is removed again. Problems are left for
+    `connect` to report.
     """
     with ExitStack() as stack:
         with suppress(WarrenerError, OSError):
             configuration = load_configuration(directory, profile)
             state = Path(configuration.get("state") or directory / STATE_DIR_NAME)
-            is_local = not is_gateway_configured(configuration)
-            if is_local and os.path.lexists(state / SERVER_LOG):
-                session = _create_session(configuration, directory, target, slots, read_only=False)
+            is_new = not os.path.lexists(state)
+            if not is_gateway_configured(configuration) and (is_new or os.path.lexists(state / SERVER_LOG)):
+                session = _create_session(configuration, directory, target, slots, read_only=read_only)
                 stack.callback(lambda: session.close(wait=not _is_second_interrupt(sys.exception())))
+                if is_new:
+                    stack.callback(session.remove_unused_state)
                 session.connect()
-            elif is_local:
-                stack.enter_context(preload_server(configuration, state))
         yield
 
 

@@ -1,9 +1,12 @@
 """A client's session with a server on this host: `warrener up`, or an embedded server that the client starts.
 
 The client keeps a connection to the server's control socket, which the kernel closes even if the client is killed. An
-embedded server stops when its last connection has closed. The messages on that connection are:
+embedded server runs its scheduler and workers only while a client or a detached run needs them, and exits when it has
+not been used for a while. The messages on that connection are:
 
-    server  {"gateway": URL, ...}                 the server is ready
+    client  {"stop": CONDITION}                   make way; the server exits, or replies that it stays
+    client  {"open": N}                           the client needs workers with at least N slots; with 0, it only reads
+    server  {"gateway": URL, ...}                 the server is ready for that
     server  {"error": TEXT, "is_invalid": BOOL}   the server has failed
     client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
     client  {"target": SETTINGS, "slots": N}      check a target and start its workers; with 0 slots, only name it
@@ -12,17 +15,12 @@ embedded server stops when its last connection has closed. The messages on that 
     client  {"env_id": ID, "supply": [RUN, ...], "resume": BOOL}    give them to these runs, if they need new ones
     server  {"supplied": true} or {"error": TEXT} the reply
     client  {"leave": true}                       the client is done, and waits for a reply or the server's exit
-    server  {"stays": true}                       the server is still needed
-    server  {"warnings": [TEXT, ...]}             the stopping server could not deliver some notifications
-    client  {"stop": true}                        make way for a full server (only for a read-only server)
+    server  {"warnings": [TEXT, ...]}             the server could not deliver some notifications
+    server  {"stays": true}                       the server does not exit
+    server  {"down": true}                        the user has stopped the server
 
-`warrener ui` is a *watcher*, which is a client that keeps only a read-only server alive. It starts a read-only server
-whenever another server has stopped. It also holds on to the socket on which the servers listen for browsers, and passes
-it from one server to the next, so that a browser's connections wait in between instead of being refused:
-
-    client  {"watch": true, "can_replace": BOOL}  the client is a watcher; the socket is attached if it has one
-    server  {"watched": true}                     the reply once the server is ready, with the socket that it uses
-    server  {"action": true}                      a browser's action has arrived, which needs a full server
+A client asks an embedded server to make way if it would itself have started that server differently (see
+`warrener.client.fingerprint`). If the server is busy, the client uses it as it is.
 
 A server that is stopping sends nothing, so a new client waits until the connection closes, and then starts the next
 server. `warrener.client.state_directory` describes the locks.
@@ -32,23 +30,24 @@ This module imports only the standard library, so that the server and the client
 
 from __future__ import annotations
 
-import json
 import os
 import select
+import shutil
+import signal
 import socket
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple, NoReturn
+from typing import Any, BinaryIO
 
 from warrener.client import state_directory as states
-from warrener.client.state_directory import ControlConnection, ServerMode, ServerRecord
+from warrener.client.fingerprint import compute_fingerprint
+from warrener.client.state_directory import ControlConnection, ServerRecord, StopCondition
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
-from warrener.core import system
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
@@ -56,11 +55,10 @@ _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
 _MAX_STARTS, _START_WINDOW_S = 5, 60.0
 _MAX_LOG_BYTES = 10 * 1024 * 1024
 _LOG_TAIL_BYTES = 1500
-_WATCHER_LOG = "ui.log"
+_UI_LOG = "ui.log"
 _ACCESS_SETTINGS = ("oidc_client_id", "oidc_issuer", "public_url", "token", "trust_network")
 """The settings with which the author of a project's file could get into the web UI, and from there run commands."""
-_ACTION_TIMEOUT_S = 10.0
-"""How long a watcher keeps a new full server alive for the browser to repeat its request."""
+_ADDRESS_SETTINGS = ("health", "listen")
 
 
 class ServerStartError(WarrenerError):
@@ -79,59 +77,6 @@ def find_state_dir(configuration: Configuration) -> Path | None:
     return Path(configured).absolute() if configured else states.find_project_state()
 
 
-class _PreloadedServer(NamedTuple):
-    process: subprocess.Popen[bytes]
-    channel: socket.socket
-    environment: Mapping[str, str]
-
-
-_preloaded_servers: list[_PreloadedServer] = []
-
-
-@contextmanager
-def preload_server(configuration: Configuration, state: Path) -> Iterator[None]:
-    """Let a process import the server's modules, unless there seems to be a server for the state directory already.
-
-    The process becomes the next server that a session starts within the context. Until then, it touches no state.
-    """
-    candidates = [state] if configuration.get("state") else [state, *_list_shared_states(state)]
-    if any(map(states.read_record, candidates)) or _has_fleet_gateway(configuration):
-        yield
-        return
-    environment = os.environ | configuration.variables
-    channel, other_end = (socket.socket(fileno=end) for end in system.create_message_sockets())
-    with channel:
-        with other_end:
-            process = subprocess.Popen(  # noqa: S603 - this is our own module
-                [sys.executable, *_SERVER_OPTIONS],
-                env=environment,
-                stdin=other_end.fileno(),
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-                start_new_session=True,
-            )
-        _preloaded_servers.append(server := _PreloadedServer(process, channel, environment))
-        try:
-            yield
-        finally:
-            if server in _preloaded_servers:
-                _preloaded_servers.remove(server)
-                process.kill()
-                process.wait()
-
-
-def _take_preloaded_server(
-    environment: Mapping[str, str], arguments: list[str], descriptors: list[int]
-) -> subprocess.Popen[bytes] | None:
-    for server in _preloaded_servers:
-        if server.environment == environment:  # Importing a Python workflow may have changed it.
-            with server.channel, suppress(OSError):
-                socket.send_fds(server.channel, [json.dumps(arguments).encode()], descriptors)
-                _preloaded_servers.remove(server)
-                return server.process
-    return None
-
-
 class LocalServerSession:
     """Finds or starts a server on this host, keeps it alive, and restarts it if it dies. It is thread-safe.
 
@@ -139,8 +84,8 @@ class LocalServerSession:
         state_dir: The state directory of the server, once there is one.
         record: Describes the server, once there is one.
         settings: The server's `slots` on this machine and its default `target`, once it is ready.
-        is_automatic: Whether each request decides which kind of server is needed, and whether it keeps running.
-        on_interrupted_runs: Called when a read-only server is ready, if some runs are unfinished.
+        is_automatic: Whether each request decides whether the scheduler is needed, and whether it keeps running.
+        on_interrupted_runs: Called when the server is ready, if it has unfinished runs but no scheduler.
     """
 
     def __init__(
@@ -158,8 +103,8 @@ class LocalServerSession:
             configuration: The user's settings, which a new server inherits.
             directory: The project's directory. By default, the nearest project above the current directory is used.
             creates_state: Whether to create the state directory if there is none. The session is then not automatic.
-            read_only: Whether a server without a scheduler and workers is sufficient.
-            slots: The number of slots of a new server.
+            read_only: Whether the client needs neither the scheduler nor the workers.
+            slots: The least number of slots, unless the workers are already running.
         """
         self.configuration, self._directory = configuration, directory
         self._creates_state, self._read_only, self._slots = creates_state, read_only, slots
@@ -172,8 +117,8 @@ class LocalServerSession:
         self._connection: ControlConnection | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._gateway: str | None = None
-        self._greeting: Mapping[str, Any] = {}
-        self._unsuitable: ServerRecord | None = None
+        self._has_scheduler = False
+        """Whether the current connection has asked for the scheduler."""
         self._detached_runs: set[tuple[str, ...]] = set()
         self._envs: dict[str, dict[str, str]] = {}
         """The versions of this process's environment that the server has received, by their IDs."""
@@ -188,8 +133,8 @@ class LocalServerSession:
     @property
     def live_gateway(self) -> str | None:
         """The address of the gateway if the server is ready and sufficient, and otherwise `None`. This never blocks."""
-        connection, record = self._connection, self.record
-        if connection is None or record is None or not self._is_sufficient(record):
+        connection = self._connection
+        if connection is None or not (self._read_only or self._has_scheduler):
             return None
         poller = select.poll()
         try:
@@ -198,12 +143,12 @@ class LocalServerSession:
             return None
         return None if poller.poll(0) else self._gateway  # A ready server sends nothing until it fails.
 
-    def require_full_server(self) -> None:
-        """From now on, require a server with a scheduler and workers. A read-only server is replaced by one."""
+    def require_scheduler(self) -> None:
+        """From now on, require the scheduler and the workers."""
         self._read_only = False
 
     def expect_submission(self) -> None:
-        """From now on, require a full server whose default target is the configured one, if any."""
+        """From now on, require a scheduler whose default target is the configured one, if any."""
         self._read_only, self._submits = False, True
         if self.configuration.get("target") and self.live_gateway:
             self._check_default_target()
@@ -220,11 +165,11 @@ class LocalServerSession:
         self._has_workflow = True
 
     def keep_running(self, runs: Sequence[str] = ()) -> None:
-        """Require a full server, which keeps running until these runs, or by default all runs, have finished."""
+        """Require the scheduler, which keeps running until these runs, or by default all runs, have finished."""
         if tuple(runs) in self._detached_runs:
             return
         with self._lock:
-            self.require_full_server()
+            self.require_scheduler()
             self._detached_runs.add(tuple(runs))
             if self._connection is not None and self.live_gateway:
                 self._connection.send(keep=runs)
@@ -294,7 +239,7 @@ class LocalServerSession:
             InvalidSettingsError: If the state directory cannot be used.
         """
         with self._lock:
-            if self._connection is not None:
+            if self._connection is not None and (self._read_only or self._has_scheduler):
                 return True
             if self.state_dir is not None:  # Only the same state has the runs that the client knows.
                 return self._connect_to(self.state_dir, may_start=self._may_restart(self.state_dir))
@@ -311,6 +256,8 @@ class LocalServerSession:
             return self._connect_to(state, may_start=True)
 
     def _may_restart(self, state: Path) -> bool:
+        if self._read_only and not (self._has_workflow or os.path.lexists(state / states.SERVER_LOCK)):
+            return False
         return self.is_embedded and (self._creates_state or states.is_project_state(state))
 
     def _choose_state(self) -> tuple[Path | None, bool]:
@@ -340,14 +287,15 @@ class LocalServerSession:
             if self._gateway is not None:
                 if gateway := self.live_gateway:
                     return gateway
-                self._disconnect()
+                if self._read_only or self._has_scheduler:  # Otherwise it keeps the server up until `connect` is done.
+                    self._disconnect()
             while self.connect():
                 if gateway := self._wait_until_ready():
                     return gateway
             return None
 
     def close(self, *, wait: bool = True) -> None:
-        """Leave the server. With `wait`, if this makes it stop, wait until its process has exited."""
+        """Leave the server. With `wait`, wait until it has stopped what only this client has needed."""
         with self._lock:
             if self._connection is not None and self._pid == os.getpid() and self.is_embedded and wait:
                 self._connection.send(leave=True)
@@ -359,13 +307,17 @@ class LocalServerSession:
                         self._process.wait(5)
             self._disconnect()
 
-    def _is_sufficient(self, record: ServerRecord) -> bool:
-        return record.mode != "read-only" or (self._read_only and record != self._unsuitable)
-
-    def _is_suitable(self, greeting: Mapping[str, Any]) -> bool:
-        """Return whether to use a read-only server that another command has started, instead of replacing it."""
-        # One that only `warrener ui` keeps alive has the settings of long ago, which must not decide a dry run.
-        return self.is_automatic or greeting["has_clients"] or not greeting["has_watchers"]
+    def remove_unused_state(self) -> None:
+        """Kill the server and delete its state directory, if this session is the only one that has ever connected."""
+        if self._process is None or self.state_dir is None or self.record is None or self._pid != os.getpid():
+            return
+        with suppress(OSError, InvalidSettingsError), states.hold_start_lock(self.state_dir):
+            if (self.state_dir / states.START_LOCK).stat().st_mtime == 0:
+                os.killpg(self._process.pid, signal.SIGKILL)
+                self._process.wait()
+                self._disconnect()
+                shutil.rmtree(self.record.socket_dir, ignore_errors=True)
+                shutil.rmtree(self.state_dir)
 
     def _get_log_path(self, state: Path) -> Path:
         return state / states.SERVER_LOG
@@ -384,59 +336,76 @@ class LocalServerSession:
         elif not os.access(state / states.SERVER_LOCK, os.W_OK):
             return False
         with states.hold_start_lock(state):
-            found = states.connect_to_server(state)
-            if found is not None and not self._is_sufficient(found[0]):
-                if not (may_start or may_replace):
-                    return False
-                states.stop_server(*found)
-                found, may_start = states.connect_to_server(state), True
+            found, process = states.connect_to_server(state), None
+            if found is not None and found[0].mode == "embedded":
+                if may_start or may_replace:
+                    is_stale = found[0].fingerprint != self._compute_fingerprint(state)
+                    if is_stale and states.stop_server(*found, self._get_stop_condition()):
+                        found, may_start = states.connect_to_server(state), True
+                elif not self._read_only:  # `warrener ui` is showing the state of a stopped `warrener up`.
+                    found = None
             if found is None and may_start:
-                found = self._start(state, "read-only" if self._read_only else "embedded")
-        if found is not None:
-            self.state_dir, (self.record, self._connection), self._pid = state, found, os.getpid()
-        return found is not None
+                record, connection, process = self._start(state)
+                found = record, connection
+            self._disconnect()
+            if found is None:
+                return False
+            self.state_dir, (self.record, self._connection), self._process = state, found, process
+            self._pid, self._has_scheduler = os.getpid(), not self._read_only
+            self._connection.send(open=(self._slots or 1) if self._has_scheduler else 0)
+        return True
 
-    def _start(self, state: Path, mode: ServerMode) -> tuple[ServerRecord, ControlConnection]:
+    def _get_stop_condition(self) -> StopCondition:
+        # Readers share a server, or else they would keep replacing each other's. A dry run needs its own settings.
+        return "unused" if self._read_only and (self.is_automatic or self.record is not None) else "idle"
+
+    def _build_environment(self) -> dict[str, str]:
+        environment = os.environ | self.configuration.variables
+        if self._read_only:  # Looking at a cloned project must not open the sockets that it names, or admit its author.
+            for value in _list_untrusted(self.configuration, (*_ACCESS_SETTINGS, *_ADDRESS_SETTINGS)):
+                del environment[value.variable]
+        return environment
+
+    def _get_project(self, state: Path) -> Path:
+        return state.parent if state.name == states.STATE_DIR_NAME else (self._directory or Path()).absolute()
+
+    def _compute_fingerprint(self, state: Path) -> str:
+        return compute_fingerprint(self._build_environment(), self._get_project(state), self._get_log_path(state))
+
+    def _start(self, state: Path) -> tuple[ServerRecord, ControlConnection, subprocess.Popen[bytes]]:
         now_s = time.monotonic()
         self._start_times_s = [*(at_s for at_s in self._start_times_s if at_s > now_s - _START_WINDOW_S), now_s]
         if len(self._start_times_s) > _MAX_STARTS:
             raise ServerStartError(f"the embedded server keeps stopping{_format_log_tail(self._get_log_path(state))}")
-        project = state.parent if state.name == states.STATE_DIR_NAME else (self._directory or Path()).absolute()
-        environment = os.environ | self.configuration.variables
-        if mode == "read-only":  # A watcher with other settings may pass this server the port for browsers.
-            for value in _list_untrusted_access_settings(self.configuration):
-                del environment[value.variable]
-        claim = states.claim_server(state, mode)
+        is_first, process = not self._get_log_path(state).exists(), None
+        claim = states.claim_server(state, "embedded", self._compute_fingerprint(state))
         try:
             with states.explain_os_errors(state), _open_log(self._get_log_path(state)) as log:
+                if is_first:  # Every client touches this file, which tells `remove_unused_state` about it.
+                    os.utime(state / states.START_LOCK, (0, 0))
                 connection = states.connect_to_control_socket(claim.record)
                 descriptors = (claim.lock_fd, claim.listener.fileno())
-                arguments = [str(state), str(project), str(self._slots or 0)]
-                self._process = _take_preloaded_server(environment, arguments, [*descriptors, log.fileno()])
-                self._process = self._process or subprocess.Popen(  # noqa: S603 - this is our own module
-                    [sys.executable, *_SERVER_OPTIONS, *arguments, *map(str, descriptors)],
-                    env=environment,
+                process = subprocess.Popen(  # noqa: S603 - this is our own module
+                    [sys.executable, *_SERVER_OPTIONS, *map(str, (state, self._get_project(state), *descriptors))],
+                    env=self._build_environment(),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
                     pass_fds=descriptors,
                     start_new_session=True,
                 )
-                record = claim.set_pid(self._process.pid)
+                record = claim.set_pid(process.pid)
         except BaseException:
-            if self._process is None:
+            if process is None:
                 claim.release()
             raise
         finally:
             claim.close()
-        return record, connection
+        return record, connection, process
 
     def _wait_until_ready(self) -> str | None:
         """Return the gateway's address, or disconnect and return `None` if the server was stopping."""
         assert self._connection is not None and self.record is not None and self.state_dir is not None  # noqa: PT018
-        if not self._is_sufficient(self.record):
-            self._disconnect()
-            return None
         try:
             message = self._connection.wait_for_message()
         except TimeoutError:
@@ -445,11 +414,6 @@ class LocalServerSession:
                 f"{self.record.description} on {self.state_dir} does not respond; if it was suspended, resume it"
             ) from None
         if message is not None and "gateway" in message:
-            if self.record.mode == "read-only" and self._process is None and not self._is_suitable(message):
-                self._unsuitable = self.record
-                self._disconnect()
-                return None
-            self._greeting = message
             self._gateway, self.settings = str(message["gateway"]), message["settings"]
             self._check_default_target()
             for runs in self._detached_runs:
@@ -461,7 +425,7 @@ class LocalServerSession:
             return self._gateway
         exit_code = self._process.wait() if self._process is not None else 0
         self._disconnect()
-        if message is not None:
+        if message is not None and "error" in message:
             raise (InvalidSettingsError if message["is_invalid"] else ServerStartError)(message["error"])
         if exit_code:
             tail = _format_log_tail(self._get_log_path(self.state_dir))
@@ -469,95 +433,28 @@ class LocalServerSession:
         return None
 
 
-class ServerWatcher(LocalServerSession):
-    """The session of `warrener ui`, which keeps the web UI available while the servers of a project come and go.
+class UiSession(LocalServerSession):
+    """The session of `warrener ui`. It creates no state directory, and can show that of a stopped `warrener up`."""
 
-    It never creates a state directory, and it starts a full server only for an action in a browser.
-    """
-
-    def __init__(self, configuration: Configuration) -> None:
-        super().__init__(configuration)
-        self._ui_socket: socket.socket | None = None
-        self._has_moved = self._has_failed_to_replace = False
-
-    @property
-    def follows_other_watcher(self) -> bool:
-        """Whether another `warrener ui` was already watching the server, and so keeps the UI available."""
-        return bool(self._greeting.get("has_watchers"))
-
-    def create_session(self, *, read_only: bool = True) -> LocalServerSession:
-        """Return an ordinary session for the state directory that is being watched."""
-        session = LocalServerSession(self.configuration, read_only=read_only)
-        session.state_dir, session.record = self.state_dir, self.record
-        return session
-
-    def serve(self, on_moved: Callable[[], None]) -> NoReturn:
-        """Keep a server running until `KeyboardInterrupt`. `get_gateway` must have found the first one.
-
-        Args:
-            on_moved: Is called when a new server listens for browsers on another port than the previous one.
+    def wait_for_next_server(self) -> bool:
+        """Wait until the server has exited, and connect to the next one. Return false after `warrener down`.
 
         Raises:
-            WarrenerError: If the state directory was removed, or a read-only server cannot be started.
+            WarrenerError: If the state directory was removed, or a server cannot be started.
         """
-        assert self.record is not None
-        while True:
-            if not self._wait_for_action():
-                self._reconnect()
-            elif self.record.mode == "read-only":
-                self._replace_with_full_server()
-            if self._has_moved:
-                self._has_moved = False
-                on_moved()
-
-    def close(self, *, wait: bool = True) -> None:
-        self._replace_ui_socket(None)
-        super().close(wait=wait)
-
-    def _wait_for_action(self, timeout_s: float | None = None) -> bool:
-        """Return true once a browser's action has arrived, and false if the server is gone or the time is up."""
-        assert self._connection is not None and self.state_dir is not None  # noqa: PT018
-        self._connection.socket.settimeout(timeout_s or states.TOUCH_INTERVAL_S)
-        while True:
-            try:
-                return "action" in (self._connection.wait_for_message() or {})
-            except TimeoutError:
-                # The server does not notice that its state directory was deleted.
-                if timeout_s is not None or states.read_record(self.state_dir) != self.record:
-                    return False
-
-    def _reconnect(self) -> None:
-        if self._process is None or not self._process.poll():  # Only crashes count against the limit on starts.
+        if self._connection is not None:
+            self._connection.socket.settimeout(None)
+            if self._connection.wait_for_message():
+                return False
+        if self._process is None or not self._process.wait():  # Only crashes count against the limit on starts.
             self._start_times_s.clear()
-        self._disconnect()
-        while True:
-            previous = self.record
-            try:
-                gateway = self.get_gateway()
-            except (InvalidSettingsError, ServerStartError):
-                if self.record is None or self.record == previous or self.record.mode == "read-only":
-                    raise
-                continue  # Another command's server has failed to start, and that command reports it.
-            if gateway is None:
-                raise WarrenerError(f"{self.state_dir} was removed, so there is nothing left to show")
-            return
-
-    def _replace_with_full_server(self) -> None:
-        """Start a full server, and keep it alive until the browser has repeated its request there."""
-        session = self.create_session(read_only=False)
         try:
-            session.connect()
-            self._disconnect()
-            if self.get_gateway():
-                self._wait_for_action(_ACTION_TIMEOUT_S)
-            else:
-                self._reconnect()
-        except WarrenerError as error:
-            self._has_failed_to_replace = True  # Otherwise, the repeated request would cause the next try.
-            print(f"warning: cannot start a server for the browser's action: {error}", file=sys.stderr)  # noqa: T201
-            self._reconnect()
-        finally:
-            session.close(wait=False)
+            gateway = self.get_gateway()
+        except (InvalidSettingsError, ServerStartError):  # The server that has failed may be another command's.
+            gateway = self.get_gateway()
+        if gateway is None:
+            raise WarrenerError(f"{self.state_dir} was removed, so there is nothing left to show")
+        return True
 
     def _choose_state(self) -> tuple[Path | None, bool]:
         state = find_state_dir(self.configuration) or states.get_default_state_dir()
@@ -566,64 +463,29 @@ class ServerWatcher(LocalServerSession):
     def _may_restart(self, state: Path) -> bool:
         return os.path.lexists(state / states.SERVER_LOCK)
 
-    def _is_suitable(self, greeting: Mapping[str, Any]) -> bool:
-        return bool(greeting["admits_browsers"])
-
     def _get_log_path(self, state: Path) -> Path:
         # The usual log would turn the directory of a stopped `warrener up` into a project's.
-        return state / (states.SERVER_LOG if states.is_project_state(state) else _WATCHER_LOG)
+        return state / (states.SERVER_LOG if states.is_project_state(state) else _UI_LOG)
 
-    def _connect_to(self, state: Path, *, may_start: bool, may_replace: bool = False) -> bool:
-        if not super()._connect_to(state, may_start=may_start, may_replace=may_replace):
-            return False
-        assert self._connection is not None
-        can_replace = states.is_project_state(state) and not self._has_failed_to_replace
-        self._connection.send(self._ui_socket, watch=True, can_replace=can_replace)
-        return True
-
-    def _start(self, state: Path, mode: ServerMode) -> tuple[ServerRecord, ControlConnection]:
-        if untrusted := _list_untrusted_access_settings(self.configuration):
+    def _start(self, state: Path) -> tuple[ServerRecord, ControlConnection, subprocess.Popen[bytes]]:
+        if untrusted := _list_untrusted(self.configuration, _ACCESS_SETTINGS):
             raise InvalidSettingsError(
                 f"{untrusted[0].location}: this file sets {untrusted[0].setting}, which could let others into the web "
                 f"UI. If you trust it, move this line into a profile in {get_user_config_path()}"
             )
-        return super()._start(state, mode)
-
-    def _wait_until_ready(self) -> str | None:
-        gateway = super()._wait_until_ready()
-        if gateway is not None and self._connection is not None and self._connection.wait_for_message():
-            self._replace_ui_socket(self._connection.take_attached())
-            self._has_failed_to_replace &= self.record is not None and self.record.mode == "read-only"
-        return gateway
-
-    def _replace_ui_socket(self, new: socket.socket | None) -> None:
-        old, self._ui_socket = self._ui_socket, new
-        if old is not None:
-            self._has_moved |= new is not None and new.getsockname() != old.getsockname()
-            old.close()
+        return super()._start(state)
 
 
-def _list_untrusted_access_settings(configuration: Configuration) -> list[ConfiguredValue]:
-    return [
-        value
-        for value in configuration.untrusted
-        if value.setting in _ACCESS_SETTINGS and value.text not in ("", "false")
-    ]
+def _list_untrusted(configuration: Configuration, settings: Sequence[str]) -> list[ConfiguredValue]:
+    return [value for value in configuration.untrusted if value.setting in settings and value.text not in ("", "false")]
 
 
 def _list_shared_states(state: Path | None) -> list[Path]:
-    """Return the state directories outside a project whose servers its commands may use."""
-    default = states.get_default_state_dir()
-    record = states.read_record(default)
-    is_only_viewed = record is not None and record.mode == "read-only"
-    return [*_list_enclosing_up(state), *([] if is_only_viewed else [default])]
-
-
-def _list_enclosing_up(state: Path | None) -> list[Path]:
-    """Return the state directory of the project that contains another project, if `warrener up` has claimed it."""
-    outer = state and states.find_project_state(state.parent.parent)
-    record = outer and states.read_record(outer)
-    return [outer] if outer and record and record.mode == "up" else []
+    """Return the state directories of `warrener up` outside a project that its commands may use."""
+    enclosing = state and states.find_project_state(state.parent.parent)
+    has_own_runs = state is not None and os.path.lexists(state / states.SERVER_LOCK)
+    candidates = (enclosing, None if has_own_runs else states.get_default_state_dir())
+    return [path for path in candidates if path and (record := states.read_record(path)) and record.mode == "up"]
 
 
 def _is_unused(state: Path) -> bool:

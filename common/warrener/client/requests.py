@@ -77,14 +77,14 @@ class HttpRequest:
         return API_PREFIX + quote(self.path, safe="/%") + (f"?{urlencode(pairs)}" if pairs else "")
 
     @property
-    def needs_full_server(self) -> bool:
+    def needs_scheduler(self) -> bool:
         """Whether the request needs a scheduler or a worker, and not only the gateway."""
         return self.method != "GET" and not _HANDLED_BY_GATEWAY.fullmatch(self.path)
 
     @property
     def affected_runs(self) -> Sequence[str] | None:
         """The runs that the request may set to work: empty if it may be any run, and `None` if there are none."""
-        if not self.needs_full_server:
+        if not self.needs_scheduler:
             return None
         if self.path in ("/runs/cancel", "/runs/rerun") and isinstance(self.body, dict):
             runs = self.body.get("runs")

@@ -23,7 +23,7 @@ from warrener.client.run_progress import ProgressCallback, RunFollower
 from warrener.client.run_summary import RunSummary, list_all_tasks, summarize_run
 from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
 from warrener.client.sync_client import Client
-from warrener.client.ui_links import describe_run_page, is_private_terminal
+from warrener.client.ui_links import describe_run_page
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
@@ -52,7 +52,7 @@ class FinishedRun:
 
     @property
     def ui_hint(self) -> str:
-        """Says how to see the run in a browser if its server is about to stop, and is otherwise empty."""
+        """Says how to see the run in a browser if its server stops by itself, and is otherwise empty."""
         state = self.connection.state_dir
         if state is None or not self.connection.is_embedded:
             return ""
@@ -163,9 +163,7 @@ def start_detached(
             run = starter.start(jobs=jobs, force=force, detach=True)
         connection.supply_env(run.id)
         connection.keep_running()
-        has_link = _notify_of_page(follower, run, link_stream)
-        if has_link and connection.is_embedded and link_stream is not None and is_private_terminal(link_stream):
-            follower.notify(f"The link works until the run has ended. After that: warrener ui {run.id}")
+        _notify_of_page(follower, run, link_stream)
         return run
 
 
@@ -201,12 +199,11 @@ def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None,
     workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", logical_time))
 
 
-def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | None) -> bool:
-    """Report the link to a run's page, and return whether there is one."""
+def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | None) -> None:
+    """Report the link to a run's page, if there is one."""
     lines = [] if stream is None else describe_run_page(follower.client, run.id, stream)
     for line in lines:
         follower.notify(line)
-    return bool(lines)
 
 
 def _create_starter(

@@ -8,7 +8,8 @@ server lock taken can therefore connect at once, even while the server is still 
 The state directory may be on NFS or have a long path, so sockets are not kept in it. They are in a new private
 directory with an unpredictable name, which the record names. SQLite's shared memory works only on one host, and the
 server lock guarantees that too. Because some mounts keep locks local to each host (`nolock`, `localflock`), a server
-also touches its lock file regularly, and a recent record from another host counts as a running server.
+also touches its lock file regularly, and a recent record from another host counts as a running server. A client
+cannot reach the socket of such a server, so it asks that server to make way by writing its name into `start.lock`.
 
 This module imports only the standard library, because a client needs it before it starts the embedded server.
 """
@@ -22,7 +23,6 @@ import os
 import shlex
 import socket
 import stat
-import struct
 import tempfile
 import time
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError
 STATE_DIR_NAME = ".warrener"
 SERVER_LOCK = "server.lock"
 SERVER_LOG = "server.log"
-_START_LOCK = "start.lock"
+START_LOCK = "start.lock"
 _SOCKET_DIR_PREFIX = "warrener-server-"
 CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET = "control.sock", "gateway.sock", "health.sock"
 
@@ -49,12 +49,19 @@ TOUCH_INTERVAL_S = 5.0
 _STALE_AFTER_S = 30.0
 _DYING_TIMEOUT_S, _DYING_POLL_S = 2.0, 0.01
 """A server that was killed closes its control socket a moment before the kernel releases its lock."""
+_OTHER_HOST_TIMEOUT_S, _OTHER_HOST_POLL_S = 4.0, 0.1
 _REPLY_TIMEOUT_S = 120.0
 _RECORD_BYTES = 1024
 """Records are padded to this size, so that one write replaces a record."""
 
-ServerMode = Literal["up", "embedded", "read-only"]
-"""`up` runs until it is stopped. The others stop with their last client, and `read-only` runs only the gateway."""
+ServerMode = Literal["up", "embedded"]
+"""`up` runs in the foreground until it is stopped. An embedded server runs in the background, and exits when idle."""
+StopCondition = Literal["unused", "idle", "detached"]
+"""When a server grants a request to stop.
+
+`idle` means that nothing needs its scheduler, and `unused` that it has no other client either. With `detached`, it also
+gives up its detached runs. That is the only request that `warrener up` grants.
+"""
 
 
 class ServerOnOtherHostError(InvalidSettingsError):
@@ -71,6 +78,7 @@ class ServerRecord:
         pid: Its process ID.
         socket_dir: The private directory that contains its sockets.
         inode: The inode of the lock file. It differs in a copy of the state directory, where the record is void.
+        fingerprint: The result of `compute_fingerprint` in the command that has started an embedded server.
     """
 
     mode: ServerMode
@@ -78,6 +86,7 @@ class ServerRecord:
     pid: int
     socket_dir: str
     inode: int
+    fingerprint: str = ""
 
     @property
     def description(self) -> str:
@@ -106,6 +115,20 @@ class ServerClaim:
         _write_record(self.lock_fd, record)
         return record
 
+    def is_lost(self, state: Path) -> bool:
+        """Return whether the state directory was deleted, moved or replaced."""
+        try:
+            return not os.path.samestat((state / SERVER_LOCK).stat(), os.fstat(self.lock_fd))
+        except OSError as error:
+            return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ESTALE)
+
+    def is_wanted_elsewhere(self, state: Path) -> bool:
+        """Return whether a command on another host is waiting for this server to stop."""
+        try:  # Opening a file makes an NFS client ask its server.
+            return (state / START_LOCK).read_bytes() == os.fsencode(self.record.socket_dir)
+        except OSError:
+            return False
+
     def release(self) -> None:
         """Record a clean shutdown, and release the lock. Clients that have connected keep waiting until `close`."""
         with suppress(OSError):
@@ -120,47 +143,27 @@ class ServerClaim:
 
 
 class ControlConnection:
-    """One end of a connection to a server's control socket, which carries one JSON object per line.
-
-    A message can have a socket attached, which the other process then shares (`SCM_RIGHTS` in unix(7)).
-    """
+    """One end of a connection to a server's control socket, which carries one JSON object per line."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
         self._buffer = b""
         self._unread: list[dict[str, Any]] = []
-        self._attached: socket.socket | None = None
 
     def __del__(self) -> None:
         self.socket.close()  # A client need not be closed explicitly.
-        if self._attached is not None:
-            self._attached.close()
 
-    def send(self, attached: socket.socket | None = None, /, **message: Any) -> None:
-        """Send a message, possibly with a socket. If the other end has gone, the next `receive` reports that."""
-        data = json.dumps(message).encode() + b"\n"
+    def send(self, **message: Any) -> None:
+        """Send a message. If the other end has gone, the next `receive` reports that."""
         with suppress(OSError):
-            if attached is not None:
-                rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", attached.fileno()))
-                data = data[self.socket.sendmsg([data], [rights], socket.MSG_NOSIGNAL) :]
-            self.socket.sendall(data, socket.MSG_NOSIGNAL)
+            self.socket.sendall(json.dumps(message).encode() + b"\n", socket.MSG_NOSIGNAL)
 
-    def take_attached(self) -> socket.socket | None:
-        """Return the socket that was received last, if there is one. The caller must close it."""
-        attached, self._attached = self._attached, None
-        return attached
-
-    def receive(self) -> list[dict[str, Any]] | None:
+    def receive(self, flags: int = 0) -> list[dict[str, Any]] | None:
         """Wait for data, and return the messages that it completes, or `None` if the other end has gone."""
         try:
-            data, descriptors, _, _ = socket.recv_fds(self.socket, 65536, 1)
+            data = self.socket.recv(65536, flags)
         except ConnectionError:
             return None
-        for descriptor in descriptors:
-            os.set_inheritable(descriptor, False)
-            if self._attached is not None:
-                self._attached.close()
-            self._attached = socket.socket(fileno=descriptor)
         *lines, self._buffer = (self._buffer + data).split(b"\n")
         return [json.loads(line) for line in lines] if data else None
 
@@ -171,11 +174,6 @@ class ControlConnection:
                 return None
             self._unread = messages
         return self._unread.pop(0)
-
-    def wait_until_closed(self) -> None:
-        """Wait until the other end closes the connection. Raise `TimeoutError` if it does not."""
-        while self.receive() is not None:
-            pass
 
 
 def get_default_state_dir() -> Path:
@@ -296,7 +294,7 @@ def hold_start_lock(state: Path) -> Iterator[None]:
     """Keep other processes from starting a server, as `connect_to_server` and `claim_server` require."""
     with ExitStack() as stack:
         with explain_os_errors(state):
-            descriptor = _open_lock(state / _START_LOCK)
+            descriptor = _open_lock(state / START_LOCK)
             stack.callback(os.close, descriptor)
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             stack.callback(fcntl.flock, descriptor, fcntl.LOCK_UN)  # A forked child may have the descriptor too.
@@ -307,7 +305,7 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
     """Connect to the control socket of the state directory's server, or return `None` if no server is running.
 
     Raises:
-        ServerOnOtherHostError: If the server runs on another host.
+        ServerOnOtherHostError: If the server runs on another host, and does not make way.
         GatewayUnavailableError: If the server runs on this host, but cannot be reached.
     """
     deadline_s = time.monotonic() + _DYING_TIMEOUT_S
@@ -315,11 +313,13 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
         with explain_os_errors(state):
             is_locked, record, age_s = _inspect_lock(state)
         if record and record.host != socket.gethostname() and (is_locked or age_s < _STALE_AFTER_S):
+            if record.mode == "embedded" and _ask_other_host_to_stop(state, record):
+                deadline_s = time.monotonic() + _DYING_TIMEOUT_S
+                continue
             hint = "" if is_locked else f". If it was killed, try again in {_STALE_AFTER_S - age_s + 1:.0f} s"
-            hint = f". `warrener ui` may be keeping it alive{hint}" if record.mode == "read-only" else hint
             raise ServerOnOtherHostError(
                 f"{state} is in use by {record.description} on the host {record.host}; run this command on that host, "
-                f"or wait until that server has stopped{hint}"
+                f"or stop the server there with `warrener down`{hint}"
             )
         if not is_locked:
             return None
@@ -334,6 +334,20 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
         time.sleep(_DYING_POLL_S)
 
 
+def _ask_other_host_to_stop(state: Path, record: ServerRecord) -> bool:
+    """Ask a server on another host to stop if it is unused, and return whether it has."""
+    deadline_s = time.monotonic() + _OTHER_HOST_TIMEOUT_S
+    with explain_os_errors(state), os.fdopen(_open_lock(state / START_LOCK), "wb", buffering=0) as request:
+        try:
+            request.write(os.fsencode(record.socket_dir))
+            os.fsync(request)
+            while read_record(state) == record and time.monotonic() < deadline_s:
+                time.sleep(_OTHER_HOST_POLL_S)
+        finally:
+            request.truncate(0)
+    return read_record(state) != record
+
+
 def _inspect_lock(state: Path) -> tuple[bool, ServerRecord | None, float]:
     """Return whether the server lock is held, its record, and the seconds since the file was last touched."""
     descriptor = _open_lock(state / SERVER_LOCK)
@@ -344,7 +358,7 @@ def _inspect_lock(state: Path) -> tuple[bool, ServerRecord | None, float]:
             is_locked = False
         except BlockingIOError:
             is_locked = True
-        os.utime(start_lock := state / _START_LOCK)  # Both times come from the file server's clock.
+        os.utime(start_lock := state / START_LOCK)  # Both times come from the file server's clock.
         return is_locked, _read_record(descriptor), start_lock.stat().st_mtime - os.fstat(descriptor).st_mtime
     finally:
         os.close(descriptor)
@@ -361,16 +375,19 @@ def connect_to_control_socket(record: ServerRecord) -> ControlConnection:
     return connection
 
 
-def stop_server(record: ServerRecord, connection: ControlConnection) -> None:
-    """Stop a read-only server to make way for a full one. Its clients then connect to the new server."""
-    connection.send(stop=True)
+def stop_server(record: ServerRecord, connection: ControlConnection, condition: StopCondition) -> bool:
+    """Ask a server to stop, and return whether it has. Its other clients cannot replace it without the start lock."""
+    connection.send(stop=condition)
     try:
-        connection.wait_until_closed()
+        while message := connection.wait_for_message():
+            if "stays" in message:
+                return False
     except TimeoutError:
         raise GatewayUnavailableError(f"{record.description} does not respond; stop that process") from None
+    return True
 
 
-def claim_server(state: Path, mode: ServerMode) -> ServerClaim:
+def claim_server(state: Path, mode: ServerMode, fingerprint: str = "") -> ServerClaim:
     """Take the server lock, and listen on a new control socket. `connect_to_server` must have returned `None`.
 
     Raises:
@@ -382,7 +399,9 @@ def claim_server(state: Path, mode: ServerMode) -> ServerClaim:
         fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if previous := _read_record(lock_fd):
             _remove_socket_dir(previous)
-        record = ServerRecord(mode, socket.gethostname(), os.getpid(), create_socket_dir(), os.fstat(lock_fd).st_ino)
+        record = ServerRecord(
+            mode, socket.gethostname(), os.getpid(), create_socket_dir(), os.fstat(lock_fd).st_ino, fingerprint
+        )
         undo.callback(_remove_socket_dir, record)
         listener = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         listener.bind(str(Path(record.socket_dir, CONTROL_SOCKET)))

@@ -36,7 +36,7 @@ from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with
 from warrener.core.validation_messages import format_error_detail
 from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
-from warrener.scheduling.retries import LeaseDuration, PositiveDuration
+from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration
 
 _HOST_PATTERN = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f]*:[0-9A-Fa-f:]+\])"
 _UI_LISTEN_URL = re.compile(rf"http://{_HOST_PATTERN}:(?P<port>[0-9]{{1,5}})")
@@ -517,6 +517,11 @@ class GatewaySettings(CommonSettings):
 
     On a gateway it is optional, needs at least 32 characters, and makes its holder the built-in administrator.
     If several tokens are separated by commas, the gateway accepts all of them, and clients send the first.
+    """
+    idle_timeout: Duration = timedelta(minutes=5)
+    """How long an embedded server stays after its last use, so that the next command starts at once.
+
+    The default is 0 if the variable `CI` is set, and inside a job of Warrener or of a batch system.
     """
     ui_listen: str = ""
     """The port on which the gateway listens for browsers, an address `http://host:port`, or `off` to let none log in.

@@ -320,15 +320,26 @@ def _read_lock_limits(pid: int) -> ctypes.Array[ctypes.c_ulong]:
     return limits
 
 
-def read_inherited_settings() -> list[object]:
+def read_inherited_settings(session_files: tuple[str, ...] = ("autogroup",)) -> list[object]:
     """Return the settings of this process that another process can change, and that a child would inherit."""
-    files = ("limits", "cgroup", "oom_score_adj", "autogroup", "coredump_filter", "timerslack_ns")
+    files = ("limits", "cgroup", "oom_score_adj", *session_files, "coredump_filter", "timerslack_ns")
     return [
         *(_read(f"/proc/self/{name}") for name in files),
         os.getpriority(os.PRIO_PROCESS, 0),
         os.sched_getaffinity(0),
         _LIBC.sched_getscheduler(0),
         _SYS_IOPRIO_GET and _LIBC.syscall(_SYS_IOPRIO_GET, 1, 0),
+    ]
+
+
+def read_process_context() -> list[object]:
+    """Return what a child in a new session would inherit, apart from the environment variables and open files."""
+    fields = (b"Umask", b"Uid", b"Gid", b"Groups", b"Cap", b"NoNewPrivs", b"Seccomp", b"Cpus_allowed", b"Mems_allowed")
+    links = [f"/proc/self/{name}" for name in ("cwd", "root", "ns/mnt", "ns/net", "ns/pid", "ns/user")]
+    return [
+        *(line for line in _read("/proc/self/status").splitlines() if line.startswith(fields)),
+        *((os.readlink(link), os.stat(link).st_ino) for link in links if os.access(link, os.F_OK)),  # noqa: PTH115
+        *read_inherited_settings(session_files=()),
     ]
 
 

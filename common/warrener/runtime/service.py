@@ -184,9 +184,10 @@ def _report_error(name: str, error: WarrenerError) -> int:
     return EXIT_REFUSED if isinstance(error, InvalidRequestError) else EXIT_TRY_AGAIN
 
 
-def schedule_forced_exit(stop_timeout: timedelta, name: str) -> None:
+def schedule_forced_exit(stop_timeout: timedelta, name: str) -> asyncio.TimerHandle:
     """Force the process to exit after the stop timeout, in case its shutdown hangs."""
-    asyncio.get_running_loop().call_later(stop_timeout.total_seconds(), _force_exit, name, "the stop timeout expired")
+    loop = asyncio.get_running_loop()
+    return loop.call_later(stop_timeout.total_seconds(), _force_exit, name, "the stop timeout expired")
 
 
 def _force_exit(name: str, reason: str) -> None:

@@ -34,12 +34,8 @@ _SETTING = "WARRENER_UI_LISTEN"
 
 
 @contextmanager
-def open_ui_socket(settings: Settings, inherited: socket.socket | None = None) -> Iterator[socket.socket | None]:
+def open_ui_socket(settings: Settings) -> Iterator[socket.socket | None]:
     """Listen for browsers while the context is open.
-
-    Args:
-        settings: The gateway's settings.
-        inherited: The listening socket of the previous server. It is used if it has the address that would be chosen.
 
     Yields:
         The listening socket. It is `None` if the UI is off, if the gateway's own TCP address serves it, or if no port
@@ -49,7 +45,7 @@ def open_ui_socket(settings: Settings, inherited: socket.socket | None = None) -
         InvalidSettingsError: If `WARRENER_UI_LISTEN` is malformed, or would expose sessions to the network.
     """
     with ExitStack() as stack:
-        yield _listen(settings, stack, inherited) if _has_own_port(settings) else None
+        yield _listen(settings, stack) if _has_own_port(settings) else None
 
 
 def format_socket_url(sock: socket.socket) -> str:
@@ -63,7 +59,7 @@ def _has_own_port(settings: Settings) -> bool:
     return settings.ui_listen != "off" and bool(settings.ui_listen or settings.listen_url.startswith("unix:"))
 
 
-def _listen(settings: Settings, stack: ExitStack, inherited: socket.socket | None) -> socket.socket | None:
+def _listen(settings: Settings, stack: ExitStack) -> socket.socket | None:
     problem = ""
     for url in _iter_candidate_urls(settings):
         family, address = resolve_bind_address(url, setting=_SETTING)
@@ -72,8 +68,6 @@ def _listen(settings: Settings, stack: ExitStack, inherited: socket.socket | Non
                 f"{_SETTING}: {url} is reachable from other hosts, and sessions would be sent unencrypted; use an SSH "
                 "tunnel or a TLS proxy, or set WARRENER_TRUST_NETWORK=true on a trusted network"
             )
-        if inherited is not None and inherited.getsockname()[:2] == address[:2]:
-            return stack.enter_context(inherited)
         try:
             sock = stack.enter_context(open_tcp_socket(url, family, address, setting=_SETTING))
         except (InvalidSettingsError, OSError) as error:

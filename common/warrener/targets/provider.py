@@ -245,12 +245,19 @@ def format_command_error(result: HostCommandResult) -> str:
 class LocalTargetProvider(TargetProvider):
     """Runs jobs on the worker's host."""
 
+    _target: LocalTarget | None = None
+
+    async def close(self) -> None:
+        if self._target is not None:
+            self._target.close()
+
     async def create_target(self) -> Target:
         try:
             cgroups = await asyncio.to_thread(find_cgroups, self.settings.cgroup)
         except OSError as error:
             raise InvalidSettingsError(f"WARRENER_CGROUP is {self.settings.cgroup!r}: {error}") from error
-        return LocalTarget(self.site.attempts_dir, cgroups)
+        self._target = LocalTarget(self.site.attempts_dir, cgroups)
+        return self._target
 
     async def check(self) -> Sequence[DoctorFinding]:
         facts = await asyncio.to_thread(inspect_host, self.site.root)

@@ -33,6 +33,7 @@ _COMMON_COMMANDS = (
     "deploy",
     "ui",
     "up",
+    "down",
 )
 _MORE_COMMANDS = (
     "debug", "clean", "submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve", "auth",

@@ -28,6 +28,7 @@ CORE_COMMANDS = {
     "data.cache": "cache:cache",
     "debug": "debug:debug",
     "deploy": "deploy:deploy",
+    "down": "serve:down",
     "events": "events:events_group",
     "logs": "tasks:logs",
     "pause": "pause:pause",

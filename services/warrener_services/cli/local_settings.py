@@ -32,7 +32,10 @@ def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
     if not opens_state or not os.access(settings.state / states.SERVER_LOCK, os.W_OK):
         return settings
     with states.hold_start_lock(settings.state):
-        record, _ = states.connect_to_server(settings.state) or (None, None)
+        server = states.connect_to_server(settings.state)
+        # A server that only waits for the next command must not keep a database open that this command may replace.
+        if server and server[0].mode == "embedded" and states.stop_server(*server, "unused"):
+            server = None
     sockets = {"listen": states.GATEWAY_SOCKET, "health": states.HEALTH_SOCKET}
-    found = {name: Path(record.socket_dir, file) for name, file in sockets.items()} if record else {}
+    found = {name: Path(server[0].socket_dir, file) for name, file in sockets.items()} if server else {}
     return settings.model_copy(update={name: f"unix:{path}" for name, path in found.items() if path.exists()})

@@ -79,7 +79,7 @@ def open_client(directory: Path | str | None = None, *, submits: bool = False, *
 
     Args:
         directory: The directory of the workflow file, if the command has one.
-        submits: Whether the command will submit a run. This avoids starting a read-only server first.
+        submits: Whether the command will submit a run. The scheduler then starts at once.
         **options: Passed to `Client`.
     """
     from warrener.client.sync_client import Client  # This import would slow down `--help`.
@@ -103,7 +103,7 @@ def _find_gateway(directory: Path | str | None, *, submits: bool) -> GatewayAddr
         address.session.on_interrupted_runs = partial(print_stderr, _INTERRUPTED_NOTE)
         if submits:
             address.session.allow_new_project()
-            address.session.require_full_server()
+            address.session.require_scheduler()
     return address
 
 

@@ -66,7 +66,7 @@ async def run(
     tokens = TokenAuthenticator(settings.token)
     with (
         open_listen_socket(settings.listen_url, trust_network=settings.trust_network) as sock,
-        (open_ui_socket if local_server is None else local_server.open_ui_socket)(settings) as ui_socket,
+        open_ui_socket(settings) as ui_socket,
     ):
         log.info("listening", at=settings.listen_url)
         async with (

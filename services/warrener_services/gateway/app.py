@@ -9,6 +9,7 @@ overhead per request is too high.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from importlib.metadata import version
@@ -26,12 +27,18 @@ from starlette.routing import Match
 
 from warrener.api.links import API_PREFIX
 from warrener.api.runs import PollResultsRequest, RunResult, SubmitRequest
+from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.core.json_utils import parse_json_object
 from warrener.plugins import PluginError, PluginGroup
-from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TokenAuthenticator
-from warrener_services.gateway.middleware.browser_actions import BrowserActionMiddleware
-from warrener_services.gateway.middleware.browsers import BrowserAccess, get_route_path, is_ui_request
+from warrener_services.gateway.context import GatewayContext, LocalServer
+from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, TokenAuthenticator
+from warrener_services.gateway.middleware.browsers import (
+    SESSION_SCOPE_KEY,
+    BrowserAccess,
+    get_route_path,
+    is_ui_request,
+)
 from warrener_services.gateway.middleware.request_guard import (
     AsgiApp,
     Receive,
@@ -41,6 +48,7 @@ from warrener_services.gateway.middleware.request_guard import (
     is_event_stream_request,
     is_fast_path_request,
     is_submission,
+    replay_body,
 )
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.middleware.users import ApiTokenAuthenticator
@@ -149,7 +157,7 @@ def create_app(
     list_permissions(plugin_routers, are_plugins=True)
     app: AsgiApp = _FastPathMiddleware(partial(_route_request, plugin_routers), gateway)
     if gateway.local_server is not None:
-        app = BrowserActionMiddleware(app, gateway, gateway.local_server)
+        app = partial(_use_local_server, gateway.local_server, app)
     return RequestGuardMiddleware(
         app,
         tokens=tokens,
@@ -159,6 +167,28 @@ def create_app(
         browsers=browsers,
         is_login_request=_is_login_request,
     )
+
+
+async def _use_local_server(server: LocalServer, app: AsgiApp, scope: Scope, receive: Receive, send: Send) -> None:
+    """Count a request as activity, and start the scheduler for it. Python clients do that over the control socket."""
+    path, runs = get_route_path(scope), None
+    if scope[CALLER_SCOPE_KEY] is not None:
+        server.record_activity()
+        is_action = scope["method"] != "GET" and path.startswith(API_PREFIX)
+        if is_action and (scope[SESSION_SCOPE_KEY] is not None or not server.has_scheduler):
+            request = HttpRequest(scope["method"], path.removeprefix(API_PREFIX))
+            if request.needs_scheduler:
+                body = (await receive()).get("body", b"")  # The request guard has read all of it.
+                runs = replace(request, body=parse_json_object(body.decode(errors="replace"))).affected_runs
+                receive = replay_body(body, receive)
+    if runs is None:
+        await app(scope, receive, send)
+        return
+    try:
+        async with server.keep_running(runs):
+            await app(scope, receive, send)
+    except WarrenerError as error:  # The application handles its own.
+        await build_error_response(error, path)(scope, receive, send)
 
 
 def list_route_permissions() -> dict[str, Permission]:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -95,22 +94,20 @@ class LocalServer(Protocol):
 
     @property
     def has_scheduler(self) -> bool:
-        """Whether the process also runs a scheduler and workers. A read-only server does not."""
+        """Whether the process is running its scheduler and workers at the moment."""
 
     def has_env(self, env_id: str) -> bool:
         """Return whether the server has the variables of a command. It loses them when it restarts."""
 
-    def open_ui_socket(self, settings: Settings) -> AbstractContextManager[socket.socket | None]:
-        """Listen for browsers, like `warrener.runtime.ui_address.open_ui_socket`."""
+    def record_activity(self) -> None:
+        """Restart the time after which an idle server exits."""
 
-    def keep_running(self, runs: Sequence[str]) -> AbstractAsyncContextManager[bool]:
-        """Stay up within the context, and then until these runs, or all if none is given, have finished.
+    def keep_running(self, runs: Sequence[str]) -> AbstractAsyncContextManager[None]:
+        """Run the scheduler within the context, and then until these runs, or all if none is given, have finished.
 
-        The context's value is false if the process has no scheduler, or is already stopping.
+        Raises:
+            WarrenerError: If the process may not start a scheduler, or is about to exit.
         """
-
-    def request_full_server(self) -> None:
-        """Have the process replaced by one with a scheduler. Raise `ConflictError` if that is not possible."""
 
 
 T = TypeVar("T")
@@ -203,7 +200,7 @@ class GatewayContext:
     run_layers: LRUCache[object, list[Layer]] = field(default_factory=lambda: LRUCache(4))
     """The layers of the finished runs whose files were read last, by their IDs and the times when they finished."""
     read_full_log: FullLogReader | None = None
-    """Reads a page of an attempt's full log from a byte offset. Only a gateway that runs without workers has it."""
+    """Reads a page of an attempt's full log from a byte offset. It is used while a local server has no workers."""
     examine_jobs: JobExaminer | None = None
     """Does what a job worker would for a dry run, if the process has a `local_server`."""
     local_server: LocalServer | None = None
@@ -231,7 +228,7 @@ class GatewayContext:
 
     @property
     def has_scheduler(self) -> bool:
-        """Whether runs and schedules can advance. This is false only on a read-only embedded server."""
+        """Whether runs and schedules can advance. This is false only on an idle embedded server."""
         return self.local_server is None or self.local_server.has_scheduler
 
     async def open(self, *, shards: int) -> None:

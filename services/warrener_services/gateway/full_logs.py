@@ -31,7 +31,7 @@ async def fetch_full_log_page(
         ConflictError: If no job worker at the site responds.
     """
     (ref, number, *_), worker, row = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
-    if gateway.read_full_log is not None:
+    if gateway.read_full_log is not None and not gateway.has_scheduler:
         page = await asyncio.to_thread(gateway.read_full_log, ref, start)
     else:
         chosen_worker = await gateway.read(lambda tx: choose_job_worker(tx, worker, row, gateway.clock.now()))

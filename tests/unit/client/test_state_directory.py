@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
 
 from warrener.client import state_directory as states
 from warrener.client.embedded import connect
+from warrener.client.fingerprint import compute_fingerprint
+from warrener.client.local_server import _list_shared_states
 from warrener.client.requests import HttpRequest
-from warrener.config.settings import Settings
+from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import InvalidSettingsError
 from warrener.targets.host_checks import get_base_env
 from warrener_services.cli.launch.control import ControlServer
@@ -92,10 +96,11 @@ def test_copy_of_project_in_use_gets_its_own_server(state: Path, claim: states.S
 def test_server_on_other_host_is_refused_even_if_its_lock_is_not_visible(
     state: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(states, "_OTHER_HOST_TIMEOUT_S", 0)
     with states.hold_start_lock(state), monkeypatch.context() as patch:
         patch.setattr(socket, "gethostname", lambda: "node7")
         theirs = states.claim_server(state, "embedded")
-    with pytest.raises(states.ServerOnOtherHostError, match=r"on the host node7; .* has stopped$"):
+    with pytest.raises(states.ServerOnOtherHostError, match=r"on the host node7; .* `warrener down`$"):
         states.connect_to_server(state)
     theirs.close()  # The lock is free, as after a crash or on a mount with `nolock`.
     with pytest.raises(states.ServerOnOtherHostError, match="try again in"):
@@ -108,55 +113,101 @@ def test_server_on_other_host_is_refused_even_if_its_lock_is_not_visible(
     ours.close()
 
 
-async def test_server_stays_for_its_clients_and_then_for_detached_runs(claim: states.ServerClaim) -> None:
-    first, last = (states.connect_to_control_socket(claim.record) for _ in range(2))
-    unfinished, asked = {"kept", "other"}, asyncio.Event()
+@asynccontextmanager
+async def serve(claim: states.ServerClaim, state: Path, unfinished: set[str]) -> AsyncIterator[ControlServer]:
+    """Run a server without services, which never reaches its idle timeout."""
+    control = ControlServer(claim, state)
 
     async def has_unfinished(runs: Collection[str] | None) -> bool:
-        asked.set()
         return bool(unfinished if runs is None else unfinished.intersection(runs))
 
-    serving = asyncio.create_task(ControlServer(claim).serve(has_unfinished))
-    first.send(keep=["kept"])
-    first.send(leave=True)
-    assert await asyncio.to_thread(first.wait_for_message) == {"stays": True}
-    assert not asked.is_set()
-    last.send(leave=True)
-    assert await asyncio.to_thread(last.wait_for_message) == {"stays": True}
-    assert asked.is_set()
-    unfinished.remove("kept")
-    await serving
+    async def alternate() -> None:
+        while slots := await control.wait_for_work(math.inf, {"slots": 0}):
+            await control.wait_until_done(has_unfinished, {"slots": slots})
+        for client in control._clients:
+            client.socket.shutdown(socket.SHUT_RDWR)
+
+    tasks = [asyncio.create_task(control.serve()), asyncio.create_task(alternate())]
+    try:
+        yield control
+    finally:
+        await cancel_and_wait(*tasks)
 
 
-async def test_watcher_passes_on_the_port_and_does_not_keep_a_scheduler_alive(
-    claim: states.ServerClaim, tmp_path: Path
+async def ask(client: states.ControlConnection, **message: object) -> object:
+    client.send(**message)
+    return await asyncio.to_thread(client.wait_for_message)
+
+
+async def test_scheduler_runs_for_its_clients_and_then_for_detached_runs(
+    claim: states.ServerClaim, state: Path
 ) -> None:
-    async def has_unfinished(runs: Collection[str] | None) -> bool:
-        return False
-
-    control, watcher = ControlServer(claim), states.connect_to_control_socket(claim.record)
-    with socket.create_server(("127.0.0.1", 0)) as kept:
-        address = kept.getsockname()
-        watcher.send(kept, watch=True, can_replace=True)
-    settings = Settings.read(state=tmp_path, ui_listen=str(address[1]))
-    # This browser connects while no server is listening.
-    with socket.create_connection(address), control.open_ui_socket(settings) as listener:
-        assert listener is not None
-        listener.accept()[0].close()
-        control.announce_ready(gateway="unix:x")
-        async with control.keep_running(["run"]) as can_run:
-            serving = asyncio.create_task(control.serve(has_unfinished))
-            messages = [await asyncio.to_thread(watcher.wait_for_message) for _ in range(3)]
-            assert (can_run, serving.done(), messages[1:]) == (True, False, [{"watched": True}, {"action": True}])
-        await serving
-        async with control.keep_running(["run"]) as can_run:
-            assert not can_run
-    with watcher.take_attached() as returned:
-        assert returned.getsockname() == address
+    reader, first, last = (states.connect_to_control_socket(claim.record) for _ in range(3))
+    async with serve(claim, state, unfinished := {"kept", "other"}):
+        assert await ask(reader, open=0) == {"slots": 0}
+        assert await ask(first, open=3) == await ask(last, open=5) == {"slots": 3}
+        assert await ask(first, leave=True) == await ask(last, keep=["kept"], leave=True) == {"stays": True}
+        assert await ask(reader, open=0) == {"slots": 3}
+        unfinished.remove("kept")
+        assert await ask(reader, open=0) == {"slots": 0}
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "needs_full_server", "runs"),
+    ("other", "granted"),
+    [
+        ([{"open": 1}, {"leave": True}], {"unused", "idle", "detached"}),
+        ([{"open": 0}], {"idle", "detached"}),
+        ([{"open": 1, "keep": []}, {"leave": True}], {"detached"}),
+        ([{"open": 1}], set()),
+    ],
+)
+@pytest.mark.parametrize("condition", ["unused", "idle", "detached"])
+async def test_server_makes_way_only_if_the_condition_holds(
+    claim: states.ServerClaim,
+    state: Path,
+    other: list[dict[str, object]],
+    granted: set[str],
+    condition: states.StopCondition,
+) -> None:
+    client, requester = (states.connect_to_control_socket(claim.record) for _ in range(2))
+    async with serve(claim, state, {"run"}):
+        for message in other:
+            await ask(client, **message)
+        assert await asyncio.to_thread(states.stop_server, claim.record, requester, condition) == (condition in granted)
+
+
+def test_fingerprint_covers_what_a_server_inherits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    variables = {"WARRENER_TOKEN_FILE": str(tmp_path / "token")}
+    seen = [compute_fingerprint(variables)]
+    assert compute_fingerprint(variables | {"OLDPWD": "/", "SSH_TTY": "/dev/pts/7"}) == seen[0]
+    seen.append(compute_fingerprint(variables | {"SSH_AUTH_SOCK": "/agent"}))
+    umask = os.umask(0o123)
+    seen.append(compute_fingerprint(variables))
+    os.umask(umask)
+    for change in (
+        (tmp_path / "token").touch,
+        lambda: monkeypatch.chdir(tmp_path),
+        lambda: monkeypatch.setattr("site.USER_SITE", str(tmp_path)),
+        lambda: os.utime(tmp_path, (1, 1)),  # A package is installed there.
+    ):
+        change()
+        seen.append(compute_fingerprint(variables))
+    assert len(set(seen)) == 7
+
+
+def test_up_on_the_default_state_directory_does_not_take_over_a_project(
+    claim: states.ServerClaim, state: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    states.create_state_dir(default := states.get_default_state_dir())
+    with closing(states.claim_server(default, "up")) as up:
+        found = _list_shared_states(state), _list_shared_states(tmp_path / "new/.warrener")
+        up.release()
+    assert found == ([], [default])
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "needs_scheduler", "runs"),
     [
         ("GET", "/runs/last", False, None),
         ("POST", "/runs/results", False, None),
@@ -169,9 +220,9 @@ async def test_watcher_passes_on_the_port_and_does_not_keep_a_scheduler_alive(
         ("POST", "/route-of-a-plug-in", True, []),
     ],
 )
-def test_request_decides_which_server_it_needs(method: str, path: str, needs_full_server: bool, runs: object) -> None:
+def test_request_decides_which_server_it_needs(method: str, path: str, needs_scheduler: bool, runs: object) -> None:
     request = HttpRequest(method, path)
-    assert (request.needs_full_server, request.affected_runs) == (needs_full_server, runs)
+    assert (request.needs_scheduler, request.affected_runs) == (needs_scheduler, runs)
 
 
 def test_inherited_environment_omits_warrener_and_shell_variables() -> None:

@@ -119,9 +119,11 @@ def run(
                 "--in-process cannot be combined with --dry-run, --check-inputs, --detach, --json, --target or --dir"
             )
         raise typer.Exit(_run_in_process(file, param or [], params))
-    # The server loads its modules while this process loads the workflow. It resumes runs, which a dry run must not do.
-    if not dry_run and (path := Path(file)).is_file():
-        ctx.with_resource(start_early(path.absolute().parent, profile=profile, slots=jobs, target=target))
+    # The server starts while this process loads the workflow. Importing a Python file can change the environment, and a
+    # dry run would then replace that server.
+    if (path := Path(file)).is_file() and not (dry_run and path.suffix == ".py"):
+        directory = path.absolute().parent
+        ctx.with_resource(start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run))
     from warrener.client.requests import build_run_request, is_python_workflow
     from warrener_services.cli.input_parsing import parse_datetime, read_workflow
 
@@ -141,7 +143,7 @@ def run(
     options |= {"check_inputs": True} if check_inputs else {}  # Otherwise the setting decides.
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
     workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote, select=select)
-    build_run_request(workflow.params, **options)  # This reports invalid options before a server is started.
+    build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
     options |= {"target": target, "batch_options": batch_options}
     if dry_run:
         _show_dry_run(workflow, profile, options, as_json=as_json)

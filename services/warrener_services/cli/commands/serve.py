@@ -1,4 +1,4 @@
-"""`warrener up` and `warrener serve`, which start services."""
+"""`warrener up` and `warrener serve`, which start services, and `warrener down`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
-from warrener.core.errors import InvalidSettingsError
+from warrener.core.errors import ConflictError, InvalidSettingsError
 from warrener.runtime.gc_tuning import begin_service_imports, end_service_imports
 from warrener_services.cli.command_groups import command, create_group
+from warrener_services.cli.formatting.terminal import print_line
 from warrener_services.cli.options import BatchOptionsOption, ProfileOption, TargetOption, select_profile
 
 if TYPE_CHECKING:
@@ -26,6 +27,12 @@ _UP_EPILOG = """
   warrener up --state /tmp/try-it        # keep all state in this directory
 
 A module for --app decorates its functions with @task(worker="images").
+"""
+_DOWN_EPILOG = """
+[bold]Examples[/bold]
+  warrener down
+
+A server that a command has started also exits by itself when it is idle. See the setting idle_timeout.
 """
 _SERVE_EPILOG = """
 [bold]Examples[/bold]
@@ -68,6 +75,27 @@ def up(
     raise typer.Exit(
         run_all_in_one(app or [], slots=slots, state=state, verbose=verbose, target=target, batch_options=batch_options)
     )
+
+
+@command(_DOWN_EPILOG)
+def down() -> None:
+    """Stop this project's server.
+
+    Detached runs are interrupted. The next command that needs a server starts a new one.
+    """
+    from warrener.client import state_directory as states
+    from warrener.client.local_server import find_state_dir
+    from warrener.config.config_file import load_configuration
+
+    state, server = find_state_dir(load_configuration()) or states.get_default_state_dir(), None
+    if record := states.read_record(state):
+        with states.hold_start_lock(state):
+            if (server := states.connect_to_server(state)) and not states.stop_server(*server, "detached"):
+                raise ConflictError(
+                    f"a command or a program is running workflows on {record.description} in {state}, and would "
+                    "start it again; stop that first"
+                )
+    print_line(f"Stopped {server[0].description} in {state}." if server else f"No server is running in {state}.")
 
 
 serve = create_group("Run one service of a cluster (needs RabbitMQ and a database).", _SERVE_EPILOG, has_default=False)

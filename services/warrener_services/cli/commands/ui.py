@@ -1,22 +1,21 @@
-"""`warrener ui`: open the web UI, and serve it if no other server does."""
+"""`warrener ui`: open the web UI, and keep an embedded server running for it."""
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing, suppress
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import NotFoundError
+from warrener.core.errors import NotFoundError, WarrenerError
 from warrener_services.cli.browser import has_local_display, open_browser
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_line, print_stderr
 from warrener_services.cli.options import ProfileOption, select_profile, split_run_and_task
 
 if TYPE_CHECKING:
-    from warrener.client.local_server import ServerWatcher
+    from warrener.api.login import LoginUrlView
     from warrener.client.sync_client import Client
-    from warrener.config.config_file import Configuration
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -48,59 +47,49 @@ def ui(
 
     Unless `warrener up` or a gateway serves it, the command does so until Ctrl-C. Looking at runs never resumes them.
     """
-    from warrener.client.local_server import ServerWatcher, is_gateway_configured
+    from warrener.client.gateway_address import build_gateway_address
+    from warrener.client.local_server import UiSession, is_gateway_configured
     from warrener.client.responses import GatewayNotRunningError
+    from warrener.client.state_directory import get_default_state_dir
+    from warrener.client.sync_client import Client
     from warrener.config.config_file import load_configuration
+    from warrener.config.settings import Settings
 
     select_profile(profile)
     names = split_run_and_task(run) if run else None
     configuration = load_configuration()
-    with ExitStack() as stack:
-        watcher = None
-        if not is_gateway_configured(configuration):
-            watcher = stack.enter_context(closing(ServerWatcher(configuration)))
-            watcher = watcher if watcher.get_gateway() else None
+    session = None if is_gateway_configured(configuration) else UiSession(configuration)
+    is_missing = session is not None and not session.connect()
+    settings = configuration.read_settings(Settings)
+    with Client(build_gateway_address(settings, session=session)) as client:
         try:
-            _print_link(configuration, watcher, names, opens_browser=not no_browser and has_local_display())
+            path = _find_page(client, *names) if names else "/"
+            _print_link(login := client.create_login_url(path))
         except GatewayNotRunningError:
-            if watcher is None and not is_gateway_configured(configuration):
+            if is_missing:
                 raise NotFoundError(_NO_STATE) from None
             raise
-        if watcher is not None and watcher.is_embedded and not watcher.follows_other_watcher:
-            print_stderr(f"Serving the web UI for {watcher.state_dir}. Press Ctrl-C to stop.")
-            with suppress(KeyboardInterrupt):
-                watcher.serve(on_moved=lambda: _report_move(configuration, watcher))
-
-
-def _report_move(configuration: Configuration, watcher: ServerWatcher) -> None:
-    print_stderr("The web UI has moved to another port. This is its new link:")
-    _print_link(configuration, watcher, None, opens_browser=False)
-
-
-def _print_link(
-    configuration: Configuration,
-    watcher: ServerWatcher | None,
-    names: tuple[str, str | None] | None,
-    *,
-    opens_browser: bool,
-) -> None:
-    from warrener.client.gateway_address import build_gateway_address
-    from warrener.client.state_directory import get_default_state_dir
-    from warrener.client.sync_client import Client
-    from warrener.client.ui_links import format_tunnel_hint
-    from warrener.config.settings import Settings
-
-    settings = configuration.read_settings(Settings)
-    with Client(build_gateway_address(settings, session=watcher and watcher.create_session())) as client:
-        path = _find_page(client, *names) if names else "/"
-        login = client.create_login_url(path)
-        print_line(login.url)
-        if hint := format_tunnel_hint(login.base_url):
-            print_stderr(hint)
-        if opens_browser:  # With a code of its own, so that the printed link still works.
+        if not no_browser and has_local_display():  # With a code of its own, so that the printed link still works.
             # A cloned project, which can name its own gateway too, must not choose where a file is written.
             state = get_default_state_dir() if configuration.is_untrusted("state") else settings.state
-            open_browser(client.create_login_url(path).url, (watcher and watcher.state_dir) or state)
+            open_browser(client.create_login_url(path).url, (session and session.state_dir) or state)
+        if session is not None and session.is_embedded:
+            with suppress(KeyboardInterrupt):
+                print_stderr(f"Serving the web UI for {session.state_dir}. Press Ctrl-C to stop.")
+                while session.wait_for_next_server():
+                    with suppress(WarrenerError):  # Another command's server may have no UI.
+                        previous, login = login, client.create_login_url()
+                        if login.base_url != previous.base_url:
+                            print_stderr("The web UI has moved to another port. This is its new link:")
+                            _print_link(login)
+
+
+def _print_link(login: LoginUrlView) -> None:
+    from warrener.client.ui_links import format_tunnel_hint
+
+    print_line(login.url)
+    if hint := format_tunnel_hint(login.base_url):
+        print_stderr(hint)
 
 
 def _find_page(client: Client, run: str, task: str | None) -> str:

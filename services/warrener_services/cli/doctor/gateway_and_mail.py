@@ -33,10 +33,8 @@ _GATEWAY_SUBJECT = "gateway"
 
 async def check_gateway(settings: Settings) -> list[DoctorFinding]:
     """Check the configured gateway."""
-    if not settings.gateway and (record := read_record(settings.state)) is not None and record.mode == "read-only":
-        return [
-            skipped(_GATEWAY_SUBJECT, "no workflows are running in this project; commands start a server on demand")
-        ]
+    if not settings.gateway and (record := read_record(settings.state)) is not None and record.mode == "embedded":
+        return [skipped(_GATEWAY_SUBJECT, "commands start this project's server and its workers on demand")]
     try:
         address, workers = build_gateway_address(settings), None
         async with AsyncClient(address) as client:

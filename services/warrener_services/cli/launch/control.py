@@ -1,32 +1,49 @@
-"""The server's end of the control socket, whose protocol is described in `warrener.client.local_server`."""
+"""The server's end of the control socket, whose protocol is described in `warrener.client.local_server`.
+
+An embedded server alternates between two phases. In `wait_for_work`, only its gateway runs, so nothing is resumed or
+scheduled. In `wait_until_done`, its scheduler and workers run too. Each such phase has new ones, so they remember no
+more of an earlier command than those of a new process would. Requests that arrive between the phases wait for the next.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import select
+import signal
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from warrener.client.state_directory import TOUCH_INTERVAL_S, ControlConnection, ServerClaim
+from warrener.client.fingerprint import list_installation_times
+from warrener.client.state_directory import (
+    TOUCH_INTERVAL_S,
+    ControlConnection,
+    ServerClaim,
+    StopCondition,
+    is_project_state,
+)
+from warrener.core import system
 from warrener.core.errors import (
     ConflictError,
+    GatewayUnavailableError,
     InvalidRequestError,
-    StoreUnavailableError,
     WarrenerError,
     describe_error,
     flatten_exceptions,
 )
 
 if TYPE_CHECKING:
-    from warrener.config.settings import Settings
     from warrener.messages.run_files import RunFileRequest, RunFileResponse
     from warrener_services.cli.launch.command_envs import CommandEnvStore
     from warrener_services.cli.launch.target_workers import TargetWorkers
 
-_DETACHED_POLL_S = 0.5
+_POLL_S = 0.5
+_LOCK_POLL_S = 0.25
+"""A server must notice that its state directory was replaced before a new server has started there."""
 _ENV_POLLS, _ENV_POLL_S = 250, 0.02
 
 UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
@@ -39,25 +56,24 @@ class ControlServer:
     It is also the gateway's `LocalServer`.
     """
 
-    def __init__(self, claim: ServerClaim) -> None:
-        self._claim = claim
-        self._clients: set[ControlConnection] = set()
-        self._watchers: dict[ControlConnection, bool] = {}
-        """The clients that are watchers, and whether each can replace this server with a full one."""
-        self._ui_socket: socket.socket | None = None
-        """The listening socket for browsers: first the one that a watcher has passed on, then the one in use."""
-        self._admits_browsers = self.has_scheduler
-        self._action_count = 0
+    def __init__(self, claim: ServerClaim, state: Path) -> None:
+        self._claim, self._state, self._is_up = claim, state, claim.record.mode == "up"
+        self._clients: dict[ControlConnection, int] = {}
+        """The slots that each client needs, which is 0 if it needs no scheduler."""
+        self._waiting: list[ControlConnection] = []
         self._leaving: list[ControlConnection] = []
-        self._greeting: dict[str, Any] | None = None
+        self._stop_requests: dict[ControlConnection, StopCondition] = {}
+        self._actions: set[asyncio.Event] = set()
+        """The requests of browsers that need the scheduler. Each event is set when its request can be answered."""
         self._detached_runs: set[str] = set()
-        self._waits_for_all_runs = self._is_replaced = self._is_stopping = False
-        self._changed, self._is_ready = asyncio.Event(), asyncio.Event()
+        self._installation = list_installation_times()
+        self._waits_for_all_runs = self._is_outdated = self._is_serving = self._is_stopping = self.has_scheduler = False
+        self._changed, self._last_used_s = asyncio.Event(), time.monotonic()
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self._env_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self._client_envs: dict[ControlConnection, dict[str | None, dict[str, str]]] = {}
         self.envs: CommandEnvStore | None = None
-        """The variables of commands. A read-only server has none."""
+        """The variables of commands, while the scheduler runs."""
         self.targets: frozenset[str] = frozenset()
         self.default_target: str | None = None
         self.configured_target = ""
@@ -65,122 +81,145 @@ class ControlServer:
         self.list_starting_targets: Callable[[], Collection[str]] = tuple
         claim.listener.setblocking(False)
 
-    @property
-    def has_scheduler(self) -> bool:
-        return self._claim.record.mode != "read-only"
-
-    @contextmanager
-    def open_ui_socket(self, settings: Settings) -> Iterator[socket.socket | None]:
-        """Listen for browsers, on the socket of the previous server if a watcher has kept it open.
-
-        A read-only server listens only for a watcher, so that a command such as `warrener status` opens no port.
-        """
-        from warrener.runtime.ui_address import open_ui_socket
-
-        self._accept()
-        for client in [*self._clients]:
-            poller = select.poll()
-            poller.register(client.socket, select.POLLIN)
-            if poller.poll(0):
-                self._read(client)
-        self._admits_browsers |= bool(self._watchers)
-        inherited, self._ui_socket = self._ui_socket, None
-        with open_ui_socket(settings, inherited) if self._admits_browsers else nullcontext() as sock:
-            if inherited is not None and inherited is not sock:
-                inherited.close()
-            # The HTTP server closes its descriptor before the last watchers may have asked for one.
-            with nullcontext() if sock is None else sock.dup() as self._ui_socket:
-                yield sock
+    def record_activity(self) -> None:
+        self._last_used_s = time.monotonic()
 
     @asynccontextmanager
-    async def keep_running(self, runs: Sequence[str]) -> AsyncIterator[bool]:
-        """Stay up during a browser's action, and then for its runs. Yield whether this server can execute it."""
-        if not (self._is_stopping or self.has_scheduler):
-            await self._is_ready.wait()  # Until then, the watchers cannot be asked for a full server.
-        if self._is_stopping or not self.has_scheduler:
-            yield False
-            return
-        self._action_count += 1
-        try:
-            await self._is_ready.wait()
-            self._keep(runs)
-            self._announce_action()
-            if self.envs is not None:  # A browser has no variables, so the server's own replace any that are missing.
-                with suppress(StoreUnavailableError):  # The request then fails for the same reason.
-                    await self.envs.supply(runs, None, resume=False)
-            yield True
-        finally:
-            self._action_count -= 1
-            self._changed.set()
-
-    def request_full_server(self) -> None:
-        """Have a watcher replace this server, unless it is stopping anyway. Raise `ConflictError` if none can."""
-        if not (self._is_stopping or any(self._watchers.values())):
+    async def keep_running(self, runs: Sequence[str]) -> AsyncIterator[None]:
+        """Run the scheduler during a browser's action, and then for its runs."""
+        if not (self._is_up or is_project_state(self._state)):  # Only the user knows the options of `warrener up`.
             raise ConflictError(
                 "no scheduler is running, so the request was not processed; start `warrener up`, and try again"
             )
-        if not self._is_stopping:
-            self._announce_action()
-
-    def _announce_action(self) -> None:
-        for watcher, can_replace in self._watchers.items():
-            if can_replace and self._greeting is not None:
-                watcher.send(action=True)
-
-    def announce_ready(self, **greeting: Any) -> None:
-        """Send the gateway's address to the waiting clients, and to all later ones."""
-        self._greeting = greeting
-        self._is_ready.set()
-        for client in (*self._clients, *self._watchers):
-            self._greet(client)
-        for watcher in self._watchers:
-            watcher.send(self._ui_socket, watched=True)
-
-    def _greet(self, client: ControlConnection) -> None:
-        assert self._greeting is not None
-        client.send(
-            **self._greeting,
-            admits_browsers=self._admits_browsers,
-            has_clients=bool(self._clients - {client}),
-            # Of the watchers that have waited for the server together, the first one is responsible for the UI.
-            has_watchers=next(iter(self._watchers), client) is not client,
-        )
+        self._actions.add(can_answer := asyncio.Event())
+        self._changed.set()
+        try:
+            if not self._is_stopping:
+                await can_answer.wait()
+            if self._is_stopping or self.envs is None:
+                raise GatewayUnavailableError("the server is stopping, so the request was not processed; try again")
+            self._keep(runs)
+            # A browser has no variables, so the server's own replace any that are missing.
+            await self.envs.supply(runs, None, resume=False)
+            yield
+        finally:
+            self._actions.remove(can_answer)
+            self._changed.set()
 
     def announce_failure(self, error: BaseException) -> None:
         """Tell the waiting clients why the server has failed. This works without an event loop."""
         causes = flatten_exceptions(error)
         cause = next((cause for cause in causes if isinstance(cause, WarrenerError)), causes[0])
         message = str(cause) if isinstance(cause, WarrenerError) else f"the server failed: {describe_error(cause)}"
-        if self._greeting is None:
-            for client in (*self._clients, *self._watchers, *self._accept_pending()):
+        for client in (*self._clients, *self._accept_pending()):
+            if client in self._waiting or not self._is_serving:
                 client.send(error=message, is_invalid=isinstance(cause, InvalidRequestError))
 
     def announce_warnings(self, warnings: list[str]) -> None:
-        """Send warnings to the clients that are waiting for the server to stop."""
+        """Send warnings to the clients that are waiting for the scheduler to stop."""
         for client in self._leaving:
             client.send(warnings=warnings)
 
-    async def serve(self, has_unfinished: UnfinishedCheck) -> None:
-        """Serve the clients until cancelled, or until an embedded server is no longer needed.
+    async def serve(self) -> None:
+        """Receive the messages of clients, and watch the state directory, until cancelled.
 
         The connections stay open afterwards, so that the clients can wait for the process to exit.
         """
-        loop = asyncio.get_running_loop()
+        loop, touched_s, self._is_serving = asyncio.get_running_loop(), time.monotonic(), True
         loop.add_reader(self._claim.listener.fileno(), self._accept)
         try:
-            self._accept()
-            while await self._is_needed(has_unfinished):
-                is_detached = not self._clients and self._claim.record.mode != "up"
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_DETACHED_POLL_S if is_detached else TOUCH_INTERVAL_S):
-                        await self._changed.wait()
-                with suppress(OSError):
-                    await asyncio.to_thread(os.utime, self._claim.lock_fd)
+            while True:
+                await asyncio.sleep(_LOCK_POLL_S)
+                self._exit_if_lost()
+                if time.monotonic() > touched_s + TOUCH_INTERVAL_S:
+                    touched_s = time.monotonic()
+                    with suppress(OSError):
+                        await asyncio.to_thread(os.utime, self._claim.lock_fd)
+                    self._is_outdated = not self.has_scheduler and list_installation_times() != self._installation
         finally:
             self._is_stopping = True
+            for action in self._actions:
+                action.set()
             loop.remove_reader(self._claim.listener.fileno())
-            for client in (*self._clients, *self._watchers):
+            for client in self._clients:
                 loop.remove_reader(client.socket.fileno())
+
+    async def wait_for_work(self, idle_timeout_s: float, greeting: Mapping[str, Any]) -> int:
+        """Admit the clients that only read. Return the slots for which to start workers, or 0 if it is time to exit."""
+        self.record_activity()
+        while not self._is_stopping:
+            self._poll()
+            if slots := self._count_needed_slots():
+                return slots
+            has_readers = bool(self._clients.keys() - self._stop_requests.keys())
+            if self._is_outdated or any(when != "unused" or not has_readers for when in self._stop_requests.values()):
+                break
+            is_expired = time.monotonic() >= self._last_used_s + idle_timeout_s
+            if not self._clients and (is_expired or self._claim.is_wanted_elsewhere(self._state)):
+                break
+            await self._reply_and_wait(greeting)
+        if "detached" in self._stop_requests.values():
+            for client in self._clients.keys() - self._stop_requests.keys():
+                client.send(down=True)
+        return 0
+
+    async def wait_until_done(self, has_unfinished: UnfinishedCheck, greeting: Mapping[str, Any]) -> None:
+        """Admit all clients, and return when neither they nor detached runs need the scheduler any longer."""
+        while True:
+            self._poll()
+            is_needed = bool(self._count_needed_slots())
+            if "detached" in self._stop_requests.values() and (self._is_up or not is_needed):
+                self.stop()
+                break
+            if not is_needed:
+                runs = None if self._waits_for_all_runs else set(self._detached_runs)
+                is_busy = runs != set() and await has_unfinished(runs)
+                if self._changed.is_set():  # A message has arrived in the meantime.
+                    continue
+                if not is_busy:
+                    break
+            for action in self._actions:
+                action.set()
+            await self._reply_and_wait(greeting)
+        self._detached_runs, self._waits_for_all_runs = set(), False
+
+    def stop(self) -> None:
+        """Make the next `wait_for_work` return 0."""
+        self._is_stopping = True
+
+    def _count_needed_slots(self) -> int:
+        return max([int(self._is_up or bool(self._actions)), *self._clients.values()])
+
+    def _poll(self) -> None:
+        """Catch up with what has happened, so that a decision does not overlook a client that has just connected."""
+        self._exit_if_lost()
+        self._accept()
+        for client in [*self._clients]:
+            self._read(client)
+        self._changed.clear()
+
+    async def _reply_and_wait(self, greeting: Mapping[str, Any]) -> None:
+        for client in self._waiting:
+            client.send(**greeting)
+        for client in (*self._stop_requests, *self._leaving):
+            client.send(stays=True)
+        for client in self._leaving:
+            client.socket.close()
+        self._waiting, self._stop_requests, self._leaving = [], {}, []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_POLL_S):
+                await self._changed.wait()
+
+    def _exit_if_lost(self) -> None:
+        """Exit at once if the state directory is gone. A clean shutdown would recreate it, or damage its successor."""
+        if self._claim.is_lost(self._state):
+            for pid in system.list_descendants():
+                with suppress(OSError):
+                    os.kill(pid, signal.SIGTERM)
+            with suppress(OSError):
+                sys.stderr.write(f"The server exits, because {self._state} was deleted or moved.\n")
+                self._claim.release()
+            os._exit(1)
 
     def has_env(self, env_id: str) -> bool:
         return self.envs is not None and self.envs.find(env_id) is not None
@@ -211,8 +250,7 @@ class ControlServer:
                 client.send(target=name)
 
         self.targets |= workers.names
-        if self.has_scheduler:
-            self.list_starting_targets = workers.list_starting
+        self.list_starting_targets = lambda: workers.list_starting() if self.has_scheduler else ()
         async with asyncio.TaskGroup() as replies:
             while True:
                 replies.create_task(reply(*await self._target_requests.get()))
@@ -233,42 +271,10 @@ class ControlServer:
             if "supply" in request:
                 client.send(**reply)
 
-    async def _is_needed(self, has_unfinished: UnfinishedCheck) -> bool:
-        self._changed.clear()
-        if self._is_replaced:
-            return False
-        if self._claim.record.mode != "up" and not self._is_in_use():
-            has_detached_runs = self._waits_for_all_runs or bool(self._detached_runs)
-            is_busy = has_detached_runs and await has_unfinished(
-                None if self._waits_for_all_runs else set(self._detached_runs)
-            )
-            if not (is_busy or self._is_in_use() or self._changed.is_set()):  # A client may have come in the meantime.
-                return False
-        while self._leaving:
-            (client := self._leaving.pop()).send(stays=True)
-            client.socket.close()
-        return True
-
-    def _is_in_use(self) -> bool:
-        # A watcher must not keep a scheduler alive, which would go on with interrupted runs and start scheduled ones.
-        return bool(self._clients or self._action_count or (self._watchers and not self.has_scheduler))
-
     def _keep(self, runs: Sequence[str]) -> None:
-        if self._claim.record.mode == "embedded":
+        if not self._is_up:
             self._detached_runs.update(runs)
             self._waits_for_all_runs |= not runs
-
-    def _add_watcher(self, client: ControlConnection, *, can_replace: bool) -> None:
-        self._clients.discard(client)
-        self._watchers[client] = can_replace
-        self._changed.set()
-        attached = client.take_attached()
-        if self._ui_socket is None and self._greeting is None:
-            self._ui_socket = attached
-        elif attached is not None:
-            attached.close()
-        if self._greeting is not None:
-            client.send(self._ui_socket, watched=True)
 
     def _accept_pending(self) -> list[ControlConnection]:
         accepted = []
@@ -279,14 +285,14 @@ class ControlServer:
 
     def _accept(self) -> None:
         for client in self._accept_pending():
-            self._clients.add(client)
+            self._clients[client] = 0
             asyncio.get_running_loop().add_reader(client.socket.fileno(), self._read, client)
-            if self._greeting is not None:
-                self._greet(client)
 
     def _read(self, client: ControlConnection) -> None:
         try:
-            messages = client.receive()
+            messages = client.receive(socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return
         except (OSError, ValueError):
             messages = None
         for message in messages or ():
@@ -298,15 +304,15 @@ class ControlServer:
                 if "env" in message:
                     self._client_envs.setdefault(client, {})[message["env_id"]] = message["env"]
                 self._env_requests.put_nowait((client, message))
-            if "watch" in message:
-                self._add_watcher(client, can_replace=message["can_replace"])
-            if "stop" in message and self._claim.record.mode == "read-only":
-                self._is_replaced = True
-                self._changed.set()
+            if "open" in message:
+                self._clients[client] = message["open"]
+                self._waiting.append(client)
+            if "stop" in message:
+                self._stop_requests[client] = message["stop"]
+        self.record_activity()
+        self._changed.set()
         if messages is None or any("leave" in message for message in messages):
             asyncio.get_running_loop().remove_reader(client.socket.fileno())
-            self._clients.discard(client)
-            self._watchers.pop(client, None)
+            del self._clients[client]
             self._client_envs.pop(client, None)
             self._leaving.append(client)
-            self._changed.set()

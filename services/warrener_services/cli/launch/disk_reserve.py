@@ -45,7 +45,7 @@ async def keep_reserve(state: Path) -> AsyncIterator[None]:
             with suppress(TimeoutError):
                 await asyncio.wait_for(is_closed.wait(), _CHECK_INTERVAL_S)
 
-    adjust_reserve(state)  # After a crash on a full disk, opening the database needs space.
+    adjust_reserve(state)
     task = asyncio.create_task(maintain())
     try:
         yield

@@ -144,9 +144,6 @@ class TargetWorkers:
         self._unregistered: dict[str, Mapping[str, Any]] = {}
         """The settings of the targets that dry runs have asked for."""
         self._changed, self._lock = asyncio.Event(), asyncio.Lock()
-        for path in self._directory.glob("*.busy"):
-            if time.time() - path.stat().st_mtime < _BUSY_EXPIRY_S:
-                self._wanted.add(path.stem)
 
     def list_starting(self) -> set[str]:
         """Return the targets whose workers start on demand, or have just started and may not have reported yet."""
@@ -247,7 +244,8 @@ class TargetWorkers:
         name, values = self._settings.default_target, self._settings.dump_target_settings()
         if name is None:
             return
-        if self._read(name) is not None and (name in self._wanted or name in await self._list_active()):
+        may_have_jobs = (self._directory / f"{name}.busy").exists()
+        if self._read(name) is not None and (may_have_jobs or name in await self._list_active()):
             if check:
                 try:
                     await self.add(values)
@@ -258,9 +256,17 @@ class TargetWorkers:
         else:
             self._write(name, values)
 
-    async def run(self, scheduler_started: asyncio.Event) -> None:
+    async def run(self) -> None:
         """Start workers as runs come to need them, until cancelled."""
-        await scheduler_started.wait()
+        for path in self._directory.glob("*.busy"):
+            if time.time() - path.stat().st_mtime < _BUSY_EXPIRY_S:
+                self._wanted.add(path.stem)
+        try:
+            await self._start_needed_workers()
+        finally:
+            self._running, self._wanted = {}, set()
+
+    async def _start_needed_workers(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._changed.clear()
@@ -320,19 +326,18 @@ class TargetWorkers:
     async def serve_files(self) -> None:
         """Answer the requests for files that are kept on targets whose workers are not running, until cancelled.
 
-        This needs no scheduler, so that a read-only server can provide downloads too.
+        This needs no scheduler, so that an idle server can provide downloads too.
         """
         site, servers = SiteLayout(self._settings.site, self._settings.site_dir), dict[str, asyncio.Task[None]]()
         async with asyncio.TaskGroup() as tasks:
-            while site.remote_dir.exists():  # The workers of a target that is added later keep running.
+            while True:
                 for name in [name for name, task in servers.items() if task.done() or name in self._running]:
                     servers.pop(name).cancel()
-                for names in await asyncio.to_thread(_list_requested_targets, site):
+                for names in await asyncio.to_thread(_list_requested_targets, site) if self.names else ():
                     known = [name for name in names if name in self.names]
                     if known and {*servers, *self._running}.isdisjoint(known):
                         servers[known[0]] = tasks.create_task(self._serve_files_of(known[0]))
                 await asyncio.sleep(_POLL_S)
-            await asyncio.Event().wait()
 
     async def _serve_files_of(self, name: str) -> None:
         from warrener.files.run_files import SiteFiles

@@ -6,27 +6,29 @@ If the previous `warrener up` did not shut down cleanly, the attempts that it in
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import resource
 import secrets
 import shlex
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import copy_context
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.broker.factory import open_broker
 from warrener.client import state_directory as states
 from warrener.client.embedded import apply_target_flags, resolve_target_settings
 from warrener.client.local_server import LocalServerSession, find_state_dir
 from warrener.client.state_directory import ServerClaim
-from warrener.config.config_file import load_configuration
+from warrener.config.config_file import JOB_VARIABLE, load_configuration
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core import system
 from warrener.core.errors import (
@@ -48,7 +50,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
-from warrener.runtime.gc_tuning import end_service_imports
+from warrener.runtime.gc_tuning import begin_service_imports, end_service_imports
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
@@ -57,7 +59,7 @@ from warrener.runtime.ui_address import find_ui_url
 from warrener.scheduling.placement.resources import MIB
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
-from warrener_services.cli.launch.disk_reserve import keep_reserve
+from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
 from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name, read_target
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
@@ -109,6 +111,17 @@ BROKER = "memory://"
 _SERVICES = ("scheduler", "gossip", "gateway")
 _WORKERS = tuple(SERVICE_BY_KIND.values())
 _EMBEDDED_OPTIONS = {"job_submission": {"on_executor": lambda executor: executor.disable_workers()}}
+_JOB_VARIABLES = (
+    "CI",
+    "SLURM_JOB_ID",
+    "PBS_JOBID",
+    "LSB_JOBID",
+    "SGE_TASK_ID",
+    "FLUX_JOB_ID",
+    "_CONDOR_JOB_AD",
+    JOB_VARIABLE,
+)
+"""The variables that mark a CI job or a batch job, which should leave no process behind."""
 _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
 _LINK_TIMEOUT_S = 5.0
@@ -128,9 +141,14 @@ class _PluginWorker(NamedTuple):
     executor: TaskExecutor
 
 
-def import_services(names: Collection[str] = (*_SERVICES, *_WORKERS)) -> dict[str, ModuleType]:
-    """Import the main modules of some services, by default of all, and return them by name."""
-    return {name: import_module(f"warrener_services.{name}.__main__") for name in names}
+@cache
+def import_services() -> dict[str, ModuleType]:
+    """Import the main modules of the services, and return them by name."""
+    begin_service_imports()
+    try:
+        return {name: import_module(f"warrener_services.{name}.__main__") for name in (*_SERVICES, *_WORKERS)}
+    finally:
+        end_service_imports()
 
 
 def run_all_in_one(
@@ -159,33 +177,28 @@ def run_all_in_one(
     )
     settings = apply_target_flags(settings, target, batch_options).model_copy(update={"slots": slots} if slots else {})
     apps = load_apps(app)
-    plugin_workers = _load_plugin_workers(settings, apps)
     with _lock_state_dir(settings.state) as claim:
         if claim.follows_crash:
             for line in describe_unclean_shutdown(SiteLayout(settings.site, settings.site_dir)):
                 _warn(line)
         if is_project or len(os.fsencode(settings.health_dir / "up.sock")) > MAX_PATH_BYTES:
             settings = _use_socket_dir(settings, claim)
-        return _run(_use_own_token(settings), claim, ControlServer(claim), apps, plugin_workers)
+        return _run(_use_own_token(settings), claim, ControlServer(claim, settings.state), apps)
 
 
-def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, project: Path, *, slots: int | None) -> int:
+def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, project: Path) -> int:
     """Run the embedded server until it is no longer needed, and return the exit code."""
     settings = _load_local_settings(None, state, project=project)
-    if claim.record.mode == "read-only":
-        # Looking at a cloned project must not open the ports, or create keys in the places, that its file names.
-        settings = settings.model_copy(update={"listen": "", "health": "", "gateway": "", "keys": None})
     settings = _use_own_token(_use_socket_dir(settings, claim))
     if "stop_timeout" not in settings.model_fields_set:
         settings = settings.model_copy(update={"stop_timeout": _EMBEDDED_STOP_TIMEOUT})
-    if claim.record.mode == "read-only":
-        return _run(settings, claim, control, (), ())
-    exit_code = _run(settings, claim, control, (), _load_plugin_workers(settings, ()), min_slots=slots or 1)
-    _stop_local_jobs(_get_local_settings(settings))
-    return exit_code
+    is_transient = "idle_timeout" not in settings.model_fields_set and any(map(os.environ.get, _JOB_VARIABLES))
+    if is_transient or not states.is_project_state(state):
+        settings = settings.model_copy(update={"idle_timeout": timedelta(0)})
+    return _run(settings, claim, control, ())
 
 
-def _stop_local_jobs(settings: Settings) -> None:
+async def _stop_local_jobs(settings: Settings) -> None:
     """Stop the jobs on this machine. Those in Slurm use the same directory on a login node, and must continue."""
     from warrener.targets.local import stop_all_jobs
     from warrener.worker.startup import get_site, get_worker_name
@@ -193,7 +206,7 @@ def _stop_local_jobs(settings: Settings) -> None:
     from warrener_services.job_submission.executor import is_owned_by
 
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
-    asyncio.run(stop_all_jobs(get_site(settings).attempts_dir, partial(is_owned_by, worker)))
+    await stop_all_jobs(get_site(settings).attempts_dir, partial(is_owned_by, worker))
 
 
 def load_worker_settings(session: LocalServerSession, target: str | None = None) -> Settings:
@@ -222,15 +235,7 @@ def _get_local_settings(settings: Settings, min_slots: int = 1) -> Settings:
     return settings.model_copy(update={"slots": max(settings.slots, min_slots)})
 
 
-def _run(
-    settings: Settings,
-    claim: ServerClaim,
-    control: ControlServer,
-    apps: Sequence[Worker],
-    plugin_workers: Sequence[_PluginWorker],
-    *,
-    min_slots: int = 1,
-) -> int:
+def _run(settings: Settings, claim: ServerClaim, control: ControlServer, apps: Sequence[Worker]) -> int:
     control.configured_target = settings.target
     if not settings.target_address.is_local:
         with suppress(InvalidSettingsError):  # The check of the target reports this, if a command needs the target.
@@ -240,15 +245,13 @@ def _run(
 
     async def main() -> None:
         try:
-            await _run_services(settings, claim.record.mode, control, apps, plugin_workers, min_slots=min_slots)
+            await _run_services(settings, control, apps, is_up=claim.record.mode == "up")
         except Exception as error:
             control.announce_failure(error)
             raise
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, _MAX_OPEN_FILES)), hard))
-    with states.explain_os_errors(settings.state):
-        create_keys(settings.keys_dir)
     name = "warrener up" if claim.record.mode == "up" else "embedded server"
     return run_until_stopped(main, name=name, stop_timeout=settings.stop_timeout, level=settings.log)
 
@@ -348,17 +351,15 @@ def _lock_state_dir(state: Path) -> Iterator[ServerClaim]:
     with states.hold_start_lock(state):
         while (found := states.connect_to_server(state)) is not None:
             record, connection = found
-            if record.mode == "read-only":
-                states.stop_server(record, connection)
-            elif record.mode == "up":
+            if record.mode == "up":
                 raise InvalidSettingsError(
                     f"another {record.description} is already running in {state}; use it, "
                     "stop it with Ctrl-C, or choose another directory with --state"
                 )
-            elif connection.wait_for_message() is not None:  # Otherwise it was stopping.
+            if not states.stop_server(record, connection, "idle"):
                 raise InvalidSettingsError(
                     f"{record.description} is running in {state}; wait until its runs have finished, "
-                    "or choose another directory with --state"
+                    "stop it with `warrener down`, or choose another directory with --state"
                 )
         claim = states.claim_server(state, "up")
     with close_on_fork(claim.lock_fd), claim.listener:
@@ -368,83 +369,139 @@ def _lock_state_dir(state: Path) -> Iterator[ServerClaim]:
             claim.release()
 
 
-async def _run_services(
-    settings: Settings,
-    mode: states.ServerMode,
-    control: ControlServer,
-    apps: Sequence[Worker],
-    plugin_workers: Sequence[_PluginWorker],
-    *,
-    min_slots: int,
-) -> None:
-    """Run all services. At shutdown, the workers stop first so that the scheduler receives their last reports."""
-    # The process has one health endpoint for all services.
-    without_health = settings.model_copy(update={"health": OFF})
-    local, started_at = _get_local_settings(without_health, min_slots), datetime.now(UTC)
-    is_ready = partial(_is_ready, expected=len(_WORKERS) + len(apps) + len(plugin_workers), since=started_at)
-    check_ready = partial(_check_ready, settings, is_ready)
-    service_names, worker_names = (("gateway",), ()) if mode == "read-only" else (_SERVICES, _WORKERS)
-    started = {name: asyncio.Event() for name in (*service_names, *worker_names)}
+async def _run_services(settings: Settings, control: ControlServer, apps: Sequence[Worker], *, is_up: bool) -> None:
+    """Run the gateway until it is time to exit, and the other services whenever they are needed."""
+    from warrener_services.gateway import __main__ as gateway
 
-    async def run_service(name: str) -> None:
-        READY_CALLBACK.set(started[name].set)
-        if mode == "embedded" and name in _WORKERS:  # Their first reports need the queues that the scheduler declares.
-            await started["scheduler"].wait()
-        options: dict[str, object] = {**_EMBEDDED_OPTIONS.get(name, {})} if mode == "embedded" else {}
-        if name == "gateway":
-            options |= {"examine_jobs": partial(control.examine_jobs, targets), "local_server": control}
-        if mode == "up" and name == "gossip":  # The address of an embedded server is gone before an email is read.
-            await started["gateway"].wait()
-            options["ui_url"] = find_ui_url(settings)
-        if mode == "read-only":
-            options["read_full_log"] = partial(_read_full_log, settings)
-        await modules[name].run(local if name in _WORKERS else without_health, **options)
+    with suppress(OSError):  # After a crash on a full disk, opening the database needs space.
+        (settings.state / RESERVE_FILE).unlink()
+    # This connection keeps the in-process broker alive while services start and stop.
+    async with _open_database(settings) as store, open_broker(BROKER, name="up") as broker:
+        # The process has one health endpoint for all services.
+        services = _OnDemandServices(settings.model_copy(update={"health": OFF}), store, control, apps, is_up=is_up)
+        check_ready = partial(_check_ready, settings, services.is_ready)
+        async with (
+            monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
+            _ServiceGroup() as group,
+        ):
+            serving = gateway.run(
+                services.settings,
+                read_full_log=partial(_read_full_log, settings),
+                examine_jobs=partial(control.examine_jobs, services.targets),
+                local_server=control,
+            )
+            await group.start(serving).wait()
+            group.start(control.serve())
+            group.start(control.serve_env_requests())
+            group.start(control.serve_target_requests(services.targets))
+            group.start(services.targets.serve_files())
+            end_service_imports()
+            await services.run_when_needed()
+            schedule_forced_exit(settings.stop_timeout, "server")
 
-    async with (
-        nullcontext() if mode == "read-only" else keep_reserve(settings.state),
-        _open_database(settings) as store,
-        # This connection keeps the in-process broker alive while services start and stop.
-        open_broker(BROKER, name="up") as broker,
-        monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
-        asyncio.TaskGroup() as services,
-    ):
-        modules = import_services(started)
-        end_service_imports()
-        targets = TargetWorkers(without_health, store, local)
-        if mode != "read-only":
-            control.envs = await start_command_envs(store)
-            await targets.add_default(check=mode == "up")
-        service_tasks = [services.create_task(run_service(name), name=name) for name in service_names]
-        service_tasks.append(services.create_task(_announce_when_ready(settings, local.slots, store, control, started)))
-        if mode == "up":
-            services.create_task(_print_banner_when_ready(settings, apps, plugin_workers, is_ready))
-        async with asyncio.TaskGroup() as workers:
-            worker_tasks = [workers.create_task(run_service(name), name=name) for name in worker_names]
-            worker_tasks += [workers.create_task(app.serve(local), name=app.app) for app in apps]
-            worker_tasks += [workers.create_task(_run_plugin_worker(local, item)) for item in plugin_workers]
-            worker_tasks += [workers.create_task(control.serve_target_requests(targets))]
-            worker_tasks += map(workers.create_task, (control.serve_env_requests(), targets.serve_files()))
-            worker_tasks += [workers.create_task(targets.run(started["scheduler"]))] if worker_names else []
+
+class _ServiceGroup(asyncio.TaskGroup):
+    """Runs services, and stops them at the end of its context."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.services: list[asyncio.Task[None]] = []
+
+    def start(self, service: Coroutine[None, None, None]) -> asyncio.Event:
+        """Start a service, and return an event that is set when it calls `notify_ready`."""
+        context, is_ready = copy_context(), asyncio.Event()
+        context.run(READY_CALLBACK.set, is_ready.set)
+        self.services.append(self.create_task(service, context=context))
+        return is_ready
+
+    async def __aexit__(self, *error: Any) -> None:  # noqa: PYI036 - they are only passed on
+        if error[0] is None:  # Otherwise the base class cancels them.
+            for service in self.services:
+                service.cancel()
+        await super().__aexit__(*error)
+
+
+class _OnDemandServices:
+    """The scheduler, the gossip service and the workers. `warrener up` needs them all the time."""
+
+    def __init__(
+        self, settings: Settings, store: Store, control: ControlServer, apps: Sequence[Worker], *, is_up: bool
+    ) -> None:
+        self.settings, self._store, self._control, self._apps, self._is_up = settings, store, control, apps, is_up
+        self.targets = TargetWorkers(settings, store, _get_local_settings(settings))
+        self._plugin_workers: Sequence[_PluginWorker] = ()
+        self._started_at = datetime.now(UTC)
+
+    async def is_ready(self, client: AsyncClient) -> bool:
+        return await _is_ready(client, len(_WORKERS) + len(self._apps) + len(self._plugin_workers), self._started_at)
+
+    async def run_when_needed(self) -> None:
+        """Start and stop the services as the clients require, until it is time to exit."""
+        control, idle_timeout_s = self._control, self.settings.idle_timeout.total_seconds()
+        greeting = self._build_greeting(0, has_interrupted_runs=await _has_unfinished(self._store, None))
+        while min_slots := await control.wait_for_work(idle_timeout_s, greeting):
+            local, self._started_at = _get_local_settings(self.settings, min_slots), datetime.now(UTC)
             try:
-                await control.serve(partial(_is_busy, store, targets))
-            except asyncio.CancelledError:
+                async with keep_reserve(self.settings.state):
+                    forced_exit = await self._run_once(local)
+            finally:
+                control.has_scheduler, control.envs = False, None
+                if not self._is_up:
+                    await _stop_local_jobs(local)
+            forced_exit.cancel()
+            await _announce_undelivered(self._store, control, self._started_at)
+            if await _has_unfinished(self._store, None):
+                control.stop()  # Only the end of the process stops what interrupted attempts are doing in threads.
+            greeting = self._build_greeting(0)
+            asyncio.get_running_loop().call_soon(gc.collect)  # This closes the workers' files, after the replies.
+
+    async def _run_once(self, local: Settings) -> asyncio.TimerHandle:
+        """Run the services while they are needed. Return the timer that ends the process if their shutdown hangs."""
+        settings, control, modules = self.settings, self._control, import_services()
+        with states.explain_os_errors(settings.state):
+            create_keys(settings.keys_dir)
+        self._plugin_workers = _load_plugin_workers(settings, self._apps)
+        control.has_scheduler, control.envs = True, await start_command_envs(self._store)
+        await self.targets.add_default(check=self._is_up)
+        control.targets |= self.targets.names
+        # The workers stop first, so that the scheduler receives their last reports.
+        async with _ServiceGroup() as services, _ServiceGroup() as workers:
+            # The address of an embedded server is gone before an email is read.
+            services.start(modules["gossip"].run(settings, ui_url=find_ui_url(settings) if self._is_up else None))
+            # The first reports of the workers need the queues that the scheduler declares.
+            has_started = services.start(modules["scheduler"].run(settings))
+            await has_started.wait()
+            options = {} if self._is_up else _EMBEDDED_OPTIONS
+            started = [workers.start(modules[name].run(local, **options.get(name, {}))) for name in _WORKERS]
+            workers.start(self.targets.run())
+            for app in self._apps:
+                workers.start(app.serve(local))
+            for worker in self._plugin_workers:
+                workers.start(_run_plugin_worker(local, worker))
+            running = [*services.services, *workers.services]
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_WORKER_START_TIMEOUT_S):
+                    for event in started:
+                        await event.wait()
+            if self._is_up:
+                services.start(_print_banner_when_ready(settings, self._apps, self._plugin_workers, self.is_ready))
+            try:
+                is_busy = partial(_is_busy, self._store, self.targets)
+                await control.wait_until_done(is_busy, self._build_greeting(local.slots))
+            finally:
                 # Otherwise, a service has failed and its error is printed instead.
-                if mode == "up" and not any(task.done() for task in (*service_tasks[:-1], *worker_tasks)):
+                if self._is_up and not any(task.done() for task in running):
                     _show(
                         "\nStopping; waiting briefly for running tasks to finish. "
                         "Press Ctrl-C again to exit immediately."
                     )
-                raise
-            schedule_forced_exit(
-                settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT + _NOTIFICATION_TIMEOUT, "embedded server"
+            return schedule_forced_exit(
+                settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT + _NOTIFICATION_TIMEOUT, "server"
             )
-            service_tasks[-1].cancel()
-            for task in worker_tasks:
-                task.cancel()
-        for task in service_tasks:
-            task.cancel()
-        await asyncio.wait(service_tasks)  # The gossip service first sends the pending notifications.
-        await _announce_undelivered(store, control, started_at)
+
+    def _build_greeting(self, slots: int, *, has_interrupted_runs: bool = False) -> dict[str, object]:
+        shared = {"slots": slots, "target": self._control.configured_target}
+        return {"gateway": self.settings.listen_url, "settings": shared, "has_interrupted_runs": has_interrupted_runs}
 
 
 async def _announce_undelivered(store: Store, control: ControlServer, since: datetime) -> None:
@@ -484,7 +541,7 @@ async def _open_database(settings: Settings) -> AsyncIterator[Store]:
 
 
 def _read_full_log(settings: Settings, ref: AttemptRef, start: int) -> FullLogPage | None:
-    """Read a page of a job's full log for a read-only server, which has no job worker to ask."""
+    """Read a page of a job's full log for an idle server, which has no job worker to ask."""
     from warrener_services.job_submission.logs import FullLogStore
 
     site = SiteLayout(settings.site, settings.site_dir)
@@ -495,20 +552,6 @@ async def _run_plugin_worker(settings: Settings, worker: _PluginWorker) -> None:
     from warrener.worker.startup import run_worker
 
     await run_worker(settings, None, worker.executor, apps=(worker.app,))
-
-
-async def _announce_when_ready(
-    settings: Settings, slots: int, store: Store, control: ControlServer, started: dict[str, asyncio.Event]
-) -> None:
-    for name in started.keys() & {"gateway", "scheduler"}:
-        await started[name].wait()
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_WORKER_START_TIMEOUT_S):
-            for name in started.keys() & set(_WORKERS):
-                await started[name].wait()
-    shared = {"slots": slots, "target": control.configured_target}
-    has_interrupted_runs = "scheduler" not in started and await _has_unfinished(store, None)
-    control.announce_ready(gateway=settings.listen_url, settings=shared, has_interrupted_runs=has_interrupted_runs)
 
 
 async def _is_busy(store: Store, targets: TargetWorkers, references: Collection[str] | None) -> bool:

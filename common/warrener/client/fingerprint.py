@@ -1,0 +1,67 @@
+"""Summarizes what a server inherits from the command that starts it, so that later commands can tell if it is stale.
+
+The server runs tools such as ssh, sbatch and pip, which may read any variable. All variables therefore count, except
+those that are known to describe only a shell or a terminal. A needless difference merely costs a restart.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import site
+import stat
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
+
+from warrener.core import system
+
+_IGNORED_VARIABLES = re.compile(
+    r"_|PWD|OLDPWD|SHLVL|COLUMNS|LINES|WINDOWID|TERM(_\w+)?|TMUX_PANE|\w+_TTY|SSH_CLIENT|SSH_CONNECTION|XDG_SESSION_ID"
+    r"|ATUIN_\w+|WARRENER_PROFILE"
+)
+_FILE_VARIABLES = ("WARRENER_", "AWS_", "SSL_CERT_FILE")
+"""The prefixes of the variables that may name a file which the gateway reads only once."""
+_CREDENTIAL_FILES = (".aws/config", ".aws/credentials")
+_PACKAGES = ("warrener", "warrener_services", "warrener_plugins")
+
+
+def compute_fingerprint(environment: Mapping[str, str], *arguments: object) -> str:
+    """Return a digest of everything that would shape a server which this process starts with these arguments."""
+    variables = sorted(item for item in environment.items() if not _IGNORED_VARIABLES.fullmatch(item[0]))
+    files = [value for name, value in variables if name.startswith(_FILE_VARIABLES)]
+    files += [f"{environment.get('HOME')}/{name}" for name in _CREDENTIAL_FILES]
+    versions = [*map(_get_file_version, files), *list_installation_times()]
+    parts = (sys.executable, arguments, variables, versions, system.read_process_context())
+    return hashlib.sha256(ascii(parts).encode()).hexdigest()
+
+
+def list_installation_times() -> list[int]:
+    """Return timestamps that change when a package is installed or removed, or a checkout of Warrener is edited."""
+    times, directories = [], [*map(Path, (*site.getsitepackages(), site.getusersitepackages()))]
+    for directory in directories:
+        with suppress(OSError):
+            times.append(directory.stat().st_mtime_ns)
+    packages = [Path(spec.origin).parent for spec in map(find_spec, _PACKAGES) if spec and spec.origin]
+    checkouts = [str(package) for package in packages if package.parent not in directories]
+    return [*times, *(max(_iter_module_times(checkout), default=0) for checkout in checkouts)]
+
+
+def _iter_module_times(directory: str) -> Iterator[int]:
+    with suppress(OSError), os.scandir(directory) as entries:
+        for entry in entries:
+            if entry.name.endswith(".py"):
+                yield entry.stat().st_ctime_ns
+            elif entry.name != "__pycache__" and entry.is_dir():
+                yield from _iter_module_times(entry.path)
+
+
+def _get_file_version(path: str) -> int:
+    try:
+        status = Path(path).stat()
+    except OSError:
+        return 0
+    return status.st_ctime_ns if stat.S_ISREG(status.st_mode) else 0
