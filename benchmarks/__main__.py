@@ -53,6 +53,10 @@ _SOAK_HELP = "Measure the hourly growth of memory, files, threads, directories a
 
 def main() -> int:
     install_cleanup_signal_handlers()
+    if sys.argv[1:2] == ["everyday"]:
+        from benchmarks.everyday.command import main as everyday
+
+        return everyday(sys.argv[2:])
     if any(token.split("=")[0] == "--against-commit" for token in sys.argv):
         from benchmarks.compare_commits import main as against_commit
 
@@ -217,7 +221,7 @@ def _parse_options() -> argparse.Namespace:
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run one benchmark, and print its results as a line of JSON. Exits with 3 if a goal is missed.\n"
-        "To compare with other systems, see `--against --help` and `--against-queues --help`.\n"
+        "To compare with other systems, see `everyday --help`, `--against --help` and `--against-queues --help`.\n"
         "To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
     )
     names = [*documented, MAKESPAN, SOAK]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -16,6 +17,12 @@ EXIT_GOAL_MISSED = 3
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _SERVERS = {"beam.smp": "broker", "postgres": "database"}
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_PR_SET_CHILD_SUBREAPER = 36
+
+
+def become_subreaper() -> None:
+    """Keep processes that detach themselves as descendants of this one, so that their CPU time is counted."""
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def get_cpu_s(pid: int) -> float:

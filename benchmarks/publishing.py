@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[1]
+EVERYDAY_RESULTS = CHECKOUT / "benchmarks/results/everyday.jsonl"
 ORCHESTRATOR_RESULTS = CHECKOUT / "benchmarks/results/orchestrators.jsonl"
 QUEUE_RESULTS = CHECKOUT / "benchmarks/results/queues.jsonl"
 
@@ -32,4 +33,4 @@ def read_json_lines(path: Path) -> list[str]:
 def publish(path: Path, lines: list[str]) -> None:
     """Replace a results file, and regenerate the documentation from it."""
     path.write_text("".join(f"{line}\n" for line in lines))
-    subprocess.run([CHECKOUT / "scripts/generate", "performance", "performance_chart"], check=True)
+    subprocess.run([CHECKOUT / "scripts/generate", "performance", "performance_chart", "everyday_chart"], check=True)

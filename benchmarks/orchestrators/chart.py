@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 
 from benchmarks.orchestrators.results import Result, format_duration, group_by_workload
 
 _COLUMNS, _MARGIN = 2, 20
-_PANEL_WIDTH, _LABEL_WIDTH, _MAX_BAR_WIDTH = 425, 135, 205
+_PANEL_WIDTH, _LABEL_WIDTH, _MAX_BAR_WIDTH = 440, 185, 175
 _TITLE_HEIGHT, _ROW_HEIGHT, _BAR_HEIGHT = 26, 21, 15
 _STYLE = """
 svg { font: 13px system-ui, 'Segoe UI', Arial, sans-serif }
@@ -22,8 +22,13 @@ _CAPTION = "Median times; shorter is better. Each panel has its own linear scale
 
 
 def render_chart(results: Sequence[Result]) -> str:
-    """Return the SVG document. Each panel lists the fastest system first, and omits systems without a result."""
-    panels = list(group_by_workload([result for result in results if not result.problem]).items())
+    """Return the SVG document, without the systems that have no result."""
+    return render_panels(group_by_workload([result for result in results if not result.problem]))
+
+
+def render_panels(results_by_title: Mapping[str, Sequence[Result]]) -> str:
+    """Return an SVG document with a panel for each title. Each panel lists the fastest system first."""
+    panels = list(results_by_title.items())
     elements: list[str] = []
     top = _MARGIN
     for first in range(0, len(panels), _COLUMNS):
@@ -47,7 +52,7 @@ def render_chart(results: Sequence[Result]) -> str:
 def _render_panel(title: str, results: Sequence[Result], left: int, top: int) -> Iterator[str]:
     yield f'<text class="title" x="{left}" y="{top + 14}">{escape(title)}</text>'
     scale = _MAX_BAR_WIDTH / max(result.median_ms for result in results)
-    for number, result in enumerate(results):
+    for number, result in enumerate(sorted(results, key=lambda result: result.median_ms)):
         x, y, width = left + _LABEL_WIDTH, top + _TITLE_HEIGHT + number * _ROW_HEIGHT, result.median_ms * scale
         kind = "peer" if result.system.is_peer else "ours"
         yield f'<text x="{left}" y="{y + 12}">{escape(result.system.title)}</text>'

@@ -7,7 +7,7 @@ import json
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
@@ -24,17 +24,29 @@ _SHUTDOWN_TIMEOUT_S = 60
 
 def main(args: Sequence[str]) -> int:
     options = _parse_options(args)
+    results = parse_results(read_json_lines(options.read)) if options.read else _measure_all(options)
+    return report(results, options, ORCHESTRATOR_RESULTS, format_tables, render_chart)
+
+
+def report(
+    measured: Iterable[Result],
+    options: argparse.Namespace,
+    results_file: Path,
+    to_tables: Callable[[Sequence[Result]], str],
+    to_chart: Callable[[Sequence[Result]], str],
+) -> int:
+    """Print each result when it arrives, write what `add_output_options` has selected, and return the exit code."""
     results, lines = [], []
-    for result in parse_results(read_json_lines(options.read)) if options.read else _measure_all(options):
+    for result in measured:
         results.append(result)
         lines.append(json.dumps({name: value for name, value in asdict(result).items() if value}))
         print(lines[-1], flush=True)
-    print(f"\n{format_tables(results)}", flush=True)
+    print(f"\n{to_tables(results)}", flush=True)
     options.plot.parent.mkdir(parents=True, exist_ok=True)
-    options.plot.write_text(render_chart(results))
-    _log(f"the chart is in {options.plot}")
+    options.plot.write_text(to_chart(results))
+    log(f"the chart is in {options.plot}")
     if options.publish:
-        publish(ORCHESTRATOR_RESULTS, lines)
+        publish(results_file, lines)
     return 1 if any(result.problem for result in results) else 0
 
 
@@ -45,8 +57,8 @@ def _measure_all(options: argparse.Namespace) -> Iterator[Result]:
         workloads = [workload for workload in SYSTEMS[name].workloads if workload in options.workloads]
         if not workloads:
             continue
-        _log(f"measuring {name}")
-        if python := _install(name):
+        log(f"measuring {name}")
+        if python := install(name):
             measured, problem = _run_driver(python, name, workloads, options), "failed or timed out"
         else:
             measured, problem = {}, f"missing, because `scripts/setup peer-{SYSTEMS[name].product}` failed"
@@ -55,7 +67,7 @@ def _measure_all(options: argparse.Namespace) -> Iterator[Result]:
             yield replace(measured.get(workload, failure), conditions=conditions)
 
 
-def _install(name: str) -> Path | None:
+def install(name: str) -> Path | None:
     """Install a system if necessary, and return its Python interpreter, or `None` if the installation failed."""
     system = SYSTEMS[name]
     if not system.is_peer:
@@ -67,18 +79,18 @@ def _install(name: str) -> Path | None:
 def _run_driver(python: Path, name: str, workloads: Sequence[str], options: argparse.Namespace) -> dict[str, Result]:
     """Return the results of the workloads that the driver has completed, by name."""
     args = [*workloads, "--on", name, "--tasks", options.tasks, "--timeout", options.timeout]
-    with tempfile.NamedTemporaryFile(prefix="warrener-bench-", suffix=".log") as log:
-        process = ManagedProcess.start(name, [python, "-m", driver.__name__, *args], log=Path(log.name), cwd=CHECKOUT)
+    with tempfile.NamedTemporaryFile(prefix="warrener-bench-", suffix=".log") as file:
+        process = ManagedProcess.start(name, [python, "-m", driver.__name__, *args], log=Path(file.name), cwd=CHECKOUT)
         try:
             process.wait(options.timeout + _SHUTDOWN_TIMEOUT_S)
         except (ServerError, subprocess.TimeoutExpired) as error:
-            _log(str(error))
+            log(str(error))
         finally:
             process.stop()
         return {result.bench: result for result in parse_results(read_json_lines(process.log))}
 
 
-def _log(line: str) -> None:
+def log(line: str) -> None:
     print(f"bench: {line}", file=sys.stderr, flush=True)
 
 
@@ -88,8 +100,8 @@ def _parse_options(args: Sequence[str]) -> argparse.Namespace:
         description="Run the same workloads on Warrener and on other orchestrators, one system at a time. Prints a line"
         " of JSON for each result and Markdown tables, and draws a chart. Exits with 1 if a result is missing.",
     )
-    peers = [name for name, system in SYSTEMS.items() if system.is_peer]
-    ours = [name for name in SYSTEMS if name not in peers]
+    peers = [name for name, system in SYSTEMS.items() if system.workloads and system.is_peer]
+    ours = [name for name, system in SYSTEMS.items() if system.workloads and not system.is_peer]
     for option, metavar, choices, description in (
         ("--against", "SYSTEM", peers, "the other systems"),
         ("--on", "MODE", ours, "the ways to run Warrener (none if the option has no value)"),
@@ -99,15 +111,13 @@ def _parse_options(args: Sequence[str]) -> argparse.Namespace:
         parser.add_argument(option, nargs="*", choices=choices, default=choices, metavar=metavar, help=text)
     parser.add_argument("--tasks", type=int, default=0, help="use this size for every workload, for a quick check")
     parser.add_argument("--timeout", type=int, default=600, help="the seconds that one system may take (default 600)")
-    parser.add_argument(
-        "--plot",
-        type=Path,
-        default=Path(".warrener/against.svg"),
-        metavar="FILE",
-        help="the chart (default %(default)s)",
-    )
-    parser.add_argument("--read", type=Path, metavar="FILE", help="use the output of earlier runs instead of measuring")
-    parser.add_argument("--publish", action="store_true", help="replace the tables and the chart in docs/")
+    add_output_options(parser, Path(".warrener/against.svg"))
     options = parser.parse_args(args)
     options.against = options.against or peers
     return options
+
+
+def add_output_options(parser: argparse.ArgumentParser, chart: Path) -> None:
+    parser.add_argument("--plot", type=Path, default=chart, metavar="FILE", help="the chart (default %(default)s)")
+    parser.add_argument("--read", type=Path, metavar="FILE", help="use the output of earlier runs instead of measuring")
+    parser.add_argument("--publish", action="store_true", help="replace the tables and the chart in docs/")

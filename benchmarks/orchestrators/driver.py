@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import ctypes
 import importlib
 import json
 import os
@@ -14,14 +13,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import chdir, contextmanager
 from pathlib import Path
 
-from benchmarks.metrics import EXIT_GOAL_MISSED
+from benchmarks.metrics import EXIT_GOAL_MISSED, become_subreaper
 from benchmarks.orchestrators.adapters.base import Adapter
 from benchmarks.orchestrators.systems import SYSTEMS, System
 from benchmarks.orchestrators.workloads import WORKLOADS
 from benchmarks.publishing import CHECKOUT
 from tests.support.servers.process import install_cleanup_signal_handlers
-
-_PR_SET_CHILD_SUBREAPER = 36
 
 
 def main(args: Sequence[str]) -> int:
@@ -43,8 +40,7 @@ def main(args: Sequence[str]) -> int:
 @contextmanager
 def start_system(system: System) -> Iterator[Adapter]:
     """Run a system in a temporary directory, without the user's settings. This changes the process's environment."""
-    # Processes that detach themselves remain descendants of this one, so that their CPU time is counted.
-    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    become_subreaper()
     with tempfile.TemporaryDirectory(prefix="warrener-bench-") as directory, chdir(directory):
         Path(directory).chmod(0o755)  # The PostgreSQL user must be able to reach its data directory.
         for name in list(os.environ):
@@ -61,14 +57,12 @@ def _parse_options(args: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="bench", description="Run workloads, and print a line of JSON for each.")
     parser.add_argument("workloads", nargs="+", choices=WORKLOADS, metavar="WORKLOAD", help=", ".join(WORKLOADS))
     parser.add_argument(
-        "--on", choices=SYSTEMS, metavar="SYSTEM",
-        help="embedded: `warrener up` (default); fleet: separate services with RabbitMQ and PostgreSQL;"
-        " decorators: `@task` functions on `warrener up`; run: `warrener run` without a server (default for cold-run)",
+        "--on", choices=[name for name in SYSTEMS if SYSTEMS[name].workloads], default="embedded", metavar="SYSTEM",
+        help="embedded: `warrener up` (default); fleet: separate services with RabbitMQ and PostgreSQL",
     )  # fmt: skip
     parser.add_argument("--tasks", type=int, default=0, help="the number of tasks; latency, status: of samples")
     parser.add_argument("--timeout", type=int, default=600, help="abort after this many seconds (default 600)")
     options = parser.parse_args(args)
-    options.on = options.on or ("run" if "cold-run" in options.workloads else "embedded")
     if not set(options.workloads) <= set(supported := SYSTEMS[options.on].workloads):
         parser.error(f"--on {options.on} supports only these workloads: {', '.join(supported)}")
     if options.tasks < 0 or options.timeout < 1:

@@ -18,7 +18,7 @@ class Result:
 
     bench: str
     on: str
-    size: int
+    size: int = 0
     conditions: str = ""
     version: str = ""
     median_ms: float = 0.0
@@ -26,6 +26,8 @@ class Result:
     max_ms: float = 0.0
     samples: int = 0
     cpu_ms_per_task: float | None = None
+    cpu_s: float = 0.0
+    peak_mib: int = 0
     problem: str = ""
 
     @property
@@ -64,32 +66,32 @@ def format_tables(results: Sequence[Result]) -> str:
         by_system = {result.system: result for result in group}
         best = next((result for result in group if result.system.is_peer and not result.problem), None)
         best_cell = f"{best.system.title}: {format_duration(best.median_ms)}" if best else ""
-        our_rows.append([title, best_cell, *(_format_cell(by_system.get(system), best) for system in ours)])
-        peer_rows.append([title, *(_format_cell(by_system.get(system), None) for system in peers)])
-    tables = [_format_table(rows) for rows, systems in ((our_rows, ours), (peer_rows, peers)) if systems]
-    return "\n\n".join([*tables, _format_notes(results)])
+        our_rows.append([title, best_cell, *(format_cell(by_system.get(system), best) for system in ours)])
+        peer_rows.append([title, *(format_cell(by_system.get(system), None) for system in peers)])
+    tables = [format_table(rows) for rows, systems in ((our_rows, ours), (peer_rows, peers)) if systems]
+    return "\n\n".join([*tables, format_notes(results)])
 
 
-def _format_cell(result: Result | None, best_peer: Result | None) -> str:
+def format_cell(result: Result | None, peer: Result | None) -> str:
     if result is None:
         return ""
     if result.problem:
         return "**no result**"
     duration = format_duration(result.median_ms)
-    if best_peer is None:
+    if peer is None or peer.problem:
         return duration
-    ratio = result.median_ms / best_peer.median_ms
+    ratio = result.median_ms / peer.median_ms
     if ratio > _TIE_RATIO:
         return f"**{duration}, {ratio:.1f}× slower**"
     return f"{duration}, {1 / ratio:.1f}× faster" if 1 / ratio > _TIE_RATIO else f"{duration}, about equal"
 
 
-def _format_table(rows: Sequence[Sequence[str]]) -> str:
+def format_table(rows: Sequence[Sequence[str]]) -> str:
     header, *body = (f"| {' | '.join(row)} |" for row in rows)
     return "\n".join([header, "|---" * len(rows[0]) + "|", *body])
 
 
-def _format_notes(results: Sequence[Result]) -> str:
+def format_notes(results: Sequence[Result]) -> str:
     versions = {f"{result.system.product} {result.version}": None for result in results if result.version}
     notes = [f"Measured {result.conditions}." for result in results if result.conditions]
     notes += [f"Versions: {'; '.join(versions)}."] if versions else []

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-_WITH_SERVER = ("tasks", "latency", "chain", "fan", "jobs", "job-chain", "status")
-_WITHOUT_SERVER = ("jobs", "job-chain", "cold-run")
+_WORKLOADS = ("tasks", "latency", "chain", "fan", "jobs", "job-chain", "status")
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,13 +14,13 @@ class System:
     Attributes:
         product: The name of the module in `adapters`, and for a peer also of its lock file and its environment.
         start: The name of the context manager in that module.
-        workloads: The workloads that the system can run.
+        workloads: The workloads that the system can run. It has none if only `benchmarks.everyday` measures it.
     """
 
     title: str
     product: str
-    start: str
-    workloads: tuple[str, ...]
+    start: str = ""
+    workloads: tuple[str, ...] = ()
 
     @property
     def is_peer(self) -> bool:
@@ -29,13 +28,16 @@ class System:
 
 
 SYSTEMS = {
-    "embedded": System("warrener up", "warrener", "start_embedded", (*_WITH_SERVER, "memory")),
-    "fleet": System("Warrener fleet", "warrener", "start_fleet", _WITH_SERVER),
-    "decorators": System("warrener up, @task", "warrener", "start_decorators", ("latency", "chain")),
-    "run": System("warrener run", "warrener", "start_command", _WITHOUT_SERVER),
-    "dbos": System("DBOS, in process", "dbos", "start_direct", _WITH_SERVER),
+    "embedded": System("warrener up", "warrener", "start_embedded", (*_WORKLOADS, "memory")),
+    "fleet": System("Warrener fleet", "warrener", "start_fleet", _WORKLOADS),
+    "dbos": System("DBOS, in process", "dbos", "start_direct", _WORKLOADS),
     "dbos-queue": System("DBOS, queue", "dbos", "start_queue", ("tasks", "latency")),
-    "temporal": System("Temporal", "temporal", "start", _WITH_SERVER),
-    "snakemake": System("Snakemake", "snakemake", "start", (*_WITHOUT_SERVER, "status")),
-    "prefect": System("Prefect", "prefect", "start", _WITH_SERVER),
+    "temporal": System("Temporal", "temporal", "start", _WORKLOADS),
+    "prefect": System("Prefect", "prefect", "start", _WORKLOADS),
+    "cold": System("Warrener, no server running", "warrener"),
+    "warm": System("Warrener, server running", "warrener"),
+    "snakemake": System("Snakemake", "snakemake"),
+    "make": System("make", "make"),
+    "dask": System("Dask", "dask"),
+    "pool": System("ProcessPoolExecutor", "pool"),
 }

@@ -134,7 +134,6 @@ COMPARED_WORKLOADS = {
     "fan": Workload("Fan-out to {size} functions", 300, _measure_workflow("fan")),
     "jobs": Workload("{size} shell jobs", 200, _measure_workflow("jobs")),
     "job-chain": Workload("Chain of {size} shell jobs", 50, _measure_workflow("job-chain")),
-    "cold-run": Workload("{size} shell job, with no server running", 1, _measure_workflow("jobs")),
     "status": Workload("CPU time of the status command", 3, _measure_status),
 }
 WORKLOADS = COMPARED_WORKLOADS | {

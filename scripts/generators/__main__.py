@@ -11,6 +11,7 @@ from generators.base import DOCS
 GENERATORS = {
     "architecture": "the layer diagram and the package table, from the import contracts",
     "asyncapi": "the AMQP contract, from the message types and the topology",
+    "everyday_chart": "the chart of the everyday commands, from benchmarks/results",
     "language": "the list of workflow fields that are not implemented yet",
     "man_page": "the manual page, from the help texts of the CLI",
     "metrics": "the Prometheus metrics and alert rules, from their definitions",

@@ -1,22 +1,17 @@
-"""Warrener through the blocking `Client` and the CLI: `warrener up`, a fleet, or `warrener run` without a server."""
+"""Warrener through the blocking `Client` and the CLI: `warrener up` or a fleet."""
 
 from __future__ import annotations
 
-import importlib
-import json
 import os
-import shutil
-import sys
-import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
 from benchmarks.orchestrators.adapters.base import SLOTS, Adapter, Shape, run_process
 from tests.support.servers.installation import LocalInstallation
-from tests.support.servers.process import ManagedProcess, run_command
+from tests.support.servers.process import ManagedProcess
 from tests.support.waiting import wait_until_sync
 from warrener import Client, GatewayUnavailableError
 
@@ -89,48 +84,11 @@ class ClientAdapter(Adapter):
         return ["warrener", "status", run.id]
 
 
-class DecoratorAdapter(ClientAdapter):
-    """Submits `@workflow` functions. Each `@task` is a job with a process of its own."""
-
-    def __init__(self, client: Client, server_pid: int) -> None:
-        super().__init__(client, server_pid)
-        # The module gets a project of its own, because a submission uploads the code around it.
-        project = tempfile.mkdtemp(dir=Path.cwd())
-        shutil.copy(Path(__file__).with_name("warrener_tasks.py"), project)
-        sys.path.append(project)
-        self._workflows = importlib.import_module("warrener_tasks")
-
-    def call(self, value: int) -> int:
-        return int(self._client.submit(self._workflows.single, params={"value": value}).result())
-
-    def run_workflow(self, shape: Shape, size: int) -> list[int]:
-        assert shape == "chain"
-        return list(self._client.submit(self._workflows.chain, params={"size": size}).result())
-
-
-class CommandAdapter(Adapter):
-    """Runs each workflow with `warrener run` in a new directory, which starts and stops a server."""
-
-    version = version("warrener")
-
-    def run_workflow(self, shape: Shape, size: int) -> list[int]:
-        directory = Path(tempfile.mkdtemp(dir=Path.cwd()))
-        (directory / "workflow.yaml").write_text(json.dumps(_make_workflow(shape, size)))
-        output = run_command(["warrener", "run", "workflow.yaml", "--quiet"], description="warrener run", cwd=directory)
-        if f" {size:,} ran, 0 cached" not in output:
-            raise RuntimeError(f"expected {size} jobs to run, but `warrener run` printed: {output}")
-        return [0] * size
-
-
 @contextmanager
-def start_embedded(adapter_class: type[ClientAdapter] = ClientAdapter) -> Iterator[Adapter]:
+def start_embedded() -> Iterator[Adapter]:
     os.environ.update(_SETTINGS, WARRENER_STATE=str(Path("state").absolute()))
-    with run_process("up", "warrener", "up", "--app", _APP) as server, _connect(server, adapter_class) as adapter:
+    with run_process("up", "warrener", "up", "--app", _APP) as server, _connect(server) as adapter:
         yield adapter
-
-
-def start_decorators() -> AbstractContextManager[Adapter]:
-    return start_embedded(DecoratorAdapter)
 
 
 @contextmanager
@@ -142,23 +100,17 @@ def start_fleet() -> Iterator[Adapter]:
         stack.enter_context(run_process("worker", "warrener", "serve", "app", _APP))
         with (
             run_process("gateway", "warrener", "serve", "gateway") as gateway,
-            _connect(gateway, ClientAdapter) as adapter,
+            _connect(gateway) as adapter,
         ):
             yield adapter
 
 
 @contextmanager
-def start_command() -> Iterator[Adapter]:
-    os.environ.update(_SETTINGS)
-    yield CommandAdapter()
-
-
-@contextmanager
-def _connect(gateway: ManagedProcess, adapter_class: type[ClientAdapter]) -> Iterator[Adapter]:
+def _connect(gateway: ManagedProcess) -> Iterator[Adapter]:
     # A client that is created too early would start an embedded server of its own.
     socket = Path("state/gateway.sock").absolute()
     gateway.wait_until(socket.exists)
     with Client(f"unix:{socket}") as client:
         wait_until_sync(lambda: client.get_health().store, ignore=GatewayUnavailableError)
     with Client() as client:
-        yield adapter_class(client, gateway.pid)
+        yield ClientAdapter(client, gateway.pid)

@@ -62,7 +62,7 @@ def test_bars_are_sorted_and_proportional() -> None:
 def test_missing_and_failing_systems_are_reported_and_output_can_be_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(command, "_install", {"temporal": None, "dbos": Path("/bin/false")}.get)
+    monkeypatch.setattr(command, "install", {"temporal": None, "dbos": Path("/bin/false")}.get)
     monkeypatch.chdir(tmp_path)
     assert command.main(["--against", "temporal", "dbos", "--on", "--workloads", "chain"]) == 1
     output = capsys.readouterr().out
