@@ -104,7 +104,7 @@ class FunctionCall:
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request, self._code = request, request["code"]
-        self._arguments = os.path.realpath(os.path.join(request["support"], VALUES_DIR))
+        self._arguments = os.path.join(request["support"], VALUES_DIR)
         self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)])
         self._decoder = Decoder(
             self._store, pickle_key=request["pickle_key"], trusted_dir=os.path.join(self._code, VALUES_DIR)
@@ -200,8 +200,9 @@ class FunctionCall:
             with open(path, "rb") as file:
                 self._origins = json.load(file)
         own = {name.partition("/")[0].removesuffix(".py") for name in self._origins}
-        for name in [name for name in sys.modules if name.partition(".")[0] in own]:
-            del sys.modules[name]  # The user's module has the name of a standard one that is loaded.
+        for package in filter(sys.modules.__contains__, own):  # A standard module with the same name is loaded.
+            for name in [name for name in sys.modules if name.partition(".")[0] == package]:
+                del sys.modules[name]
         sys.path.insert(1, self._code)
         sys.meta_path.insert(0, _PackageFinder(self._code, self._origins, self._directory, is_private=self._is_private))
 
@@ -237,7 +238,7 @@ class FunctionCall:
         full = os.path.abspath(path)
         if not (os.path.isfile(full) or os.path.isdir(full)) or _is_inside(self._directory, full):
             return None
-        if _is_inside(full, self._store.directory) or _is_inside(full, self._arguments):
+        if any(_is_inside(full, os.path.realpath(store)) for store in (self._store.directory, self._arguments)):
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
         is_private = self._is_private and _is_inside(full, self._directory)
         shared = {} if self._is_private else {"is_shared": True}  # Later tasks can change such a file.
@@ -402,8 +403,8 @@ def main() -> None:
         encode_exception = importlib.import_module("warrener.sdk.exceptions").encode_exception
         answer["exception"] = encode_exception(error, details, request["pickle_key"])
     if os.getpid() == process:
-        with open(output, "w", encoding="ascii") as file:
-            json.dump(answer, file, separators=(",", ":"))
+        with open(output, "wb") as file:
+            file.write(json.dumps(answer, separators=(",", ":")).encode())
     if details:
         sys.stderr.write(details)
         sys.exit(1)

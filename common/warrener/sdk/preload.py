@@ -3,14 +3,17 @@
 The local target starts that command once with the variable `WARRENER_PRELOAD`, so the server has the interpreter and
 the activated environment of its jobs. It forks runners as usual. Where one of those would execute the same command
 again, it calls the job's `main` instead. The user's own modules are imported only there, so jobs share no state.
+
+Most of a short job's time goes into page faults: using any object of the server changes its reference count, which
+copies its page. Code that runs in every job therefore avoids walking through large collections such as `sys.modules`.
 """
 
 from __future__ import annotations
 
+import _io
 import atexit
 import gc
 import importlib
-import io
 import json
 import os
 import signal
@@ -18,6 +21,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import takewhile
 from typing import Any
 
 # pathlib would be imported for every job.
@@ -46,6 +50,7 @@ def serve(main: Callable[[], None]) -> None:
     sys.path = job_path
     for name in _SERVER_MODULES:  # The user's modules may have these names.
         del sys.modules[name]
+    sys.modules[__name__] = sys.modules.pop(__name__)  # The modules after this one will be those of the job.
     gc.freeze()  # A collection would copy all pages.
     server.runner.JobRunner.run_in_place = staticmethod(lambda env: _run_job(main, env, server.system))
     os.write(0, b"ready")
@@ -68,10 +73,10 @@ def _run_job(main: Callable[[], None], attempt_env: dict[bytes, bytes], system: 
     os.environ["PWD"] = os.getcwd()
     system.set_process_title(b"python " + attempt_env.get(b"WARRENER_TASK", b""))
     if (numpy_random := sys.modules.get("numpy.random")) is not None:  # `random` seeds itself after a fork.
-        numpy_random.seed()
+        numpy_random.seed(int.from_bytes(os.urandom(4), "big"))
     if (tempfile := sys.modules.get("tempfile")) is not None:
         tempfile.tempdir = None  # type: ignore[attr-defined]
-    preloaded, code = {*sys.modules}, 1
+    code = 1
     try:
         main()
         code = 0
@@ -81,13 +86,13 @@ def _run_job(main: Callable[[], None], attempt_env: dict[bytes, bytes], system: 
         sys.excepthook(*sys.exc_info())
     finally:
         try:
-            _finalize(preloaded)
+            _finalize()
             system.flush_c_streams()
         finally:
             os._exit(code)
 
 
-def _finalize(preloaded: set[str]) -> None:
+def _finalize() -> None:
     """Do what an exiting interpreter does for the job's own threads, exit handlers and open files.
 
     A real exit would also take all libraries apart, which takes several times as long as a short job.
@@ -95,10 +100,10 @@ def _finalize(preloaded: set[str]) -> None:
     threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - `multiprocessing` does the same
     atexit._run_exitfuncs()  # noqa: SLF001
     for item in gc.get_objects():  # These are only the job's objects, because the others are frozen.
-        if issubclass(type(item), io.IOBase):
+        if issubclass(type(item), _io._IOBase):  # noqa: SLF001 - `io.IOBase` would ask all of its subclasses
             with suppress(Exception):
                 item.flush()
-    for name in reversed([name for name in sys.modules if name not in preloaded]):
+    for name in [*takewhile(__name__.__ne__, reversed(sys.modules))]:
         del sys.modules[name]
     gc.collect()
     for stream in (sys.stdout, sys.stderr):

@@ -73,8 +73,8 @@ class ValueStore:
 
     def __init__(self, directory: str | os.PathLike[str], fallbacks: Sequence[str | os.PathLike[str]] = ()) -> None:
         self.originals: dict[str, dict[str, Any]] = {}
-        self.directory = os.path.realpath(directory)
-        self._search_path = [self.directory, *map(os.path.realpath, fallbacks)]
+        self.directory = os.path.abspath(directory)
+        self._search_path = [self.directory, *map(os.path.abspath, fallbacks)]
 
     def contains(self, digest: str) -> bool:
         """Return whether the store's own directory has a value."""
@@ -83,7 +83,7 @@ class ValueStore:
     def locate(self, reference: dict[str, Any]) -> str:
         """Return the path of a stored value's file. Raises `MissingValueError` if it does not exist."""
         digest, name = get_digest(reference), get_entry_name(reference)
-        for directory in self._search_path:
+        for directory in map(os.path.realpath, self._search_path):
             if os.path.exists(path := os.path.join(directory, digest, name)):
                 return path
         raise MissingValueError(
