@@ -8,7 +8,7 @@ from html import escape
 from benchmarks.orchestrators.results import Result, format_duration, group_by_workload
 
 _COLUMNS, _MARGIN = 2, 20
-_PANEL_WIDTH, _LABEL_WIDTH, _MAX_BAR_WIDTH = 440, 185, 175
+_PANEL_WIDTH, _LABEL_WIDTH, _MAX_BAR_WIDTH = 450, 195, 175
 _TITLE_HEIGHT, _ROW_HEIGHT, _BAR_HEIGHT = 26, 21, 15
 _STYLE = """
 svg { font: 13px system-ui, 'Segoe UI', Arial, sans-serif }
