@@ -11,7 +11,7 @@ from collections.abc import Collection
 from dataclasses import asdict
 from datetime import datetime
 
-from sqlalchemy import delete, exists, func, insert, select, update
+from sqlalchemy import bindparam, delete, exists, func, insert, select, update
 
 from warrener.db.queries.base import BaseQueries, build_upsert
 from warrener.db.rows.runs import UploadRow
@@ -20,6 +20,7 @@ from warrener.files.manifest import Manifest
 
 _BATCH_ROWS = 500
 _MAX_DELETED_BYTES = 64 * 1024 * 1024
+_SELECT_MANIFESTS = select(uploads).filter_by(digest=bindparam("digest"), is_manifest=True)
 
 
 class UploadQueries(BaseQueries):
@@ -93,8 +94,7 @@ class UploadQueries(BaseQueries):
 
     def list_manifests(self, digest: str) -> list[UploadRow]:
         """Return the copies of a manifest in all projects."""
-        query = select(uploads).filter_by(digest=digest, is_manifest=True)
-        return [UploadRow(*row) for row in self._connection.execute(query)]
+        return [UploadRow(*row) for row in self._connection.execute(_SELECT_MANIFESTS, {"digest": digest})]
 
     def delete_unused(self, project: str, kept: Collection[str], now: datetime, *, is_dry_run: bool) -> list[int]:
         """Delete the submitted uploads whose manifests are not `kept`, and return the sizes of the deleted contents.

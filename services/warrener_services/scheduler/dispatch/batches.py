@@ -231,7 +231,11 @@ def _serialize_shared_fields(  # noqa: PLR0917 - the arguments form the cache ke
 
 def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
     """Return the last progress line of each task's previous attempts, counting only those it can resume from."""
-    first_attempts = {row.ref: row.first_attempt or 1 for row in rows if row.attempt > (row.first_attempt or 1)}
+    first_attempts = {
+        row.ref: row.first_attempt or 1
+        for row in rows
+        if row.attempt > (row.first_attempt or 1) and not row.policy.is_driver
+    }
     if not first_attempts:
         return {}
     found = [*tick.tx.tasks.list_usage(first_attempts), *tick.attempts.usage.values()]

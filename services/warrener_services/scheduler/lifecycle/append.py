@@ -14,6 +14,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache, partial
 from operator import itemgetter
 
 from warrener.core.errors import InvalidWorkflowError
@@ -22,7 +23,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener.core.validation_messages import format_path
+from warrener.core.validation_messages import find_non_json, format_path
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.events.workflow_links import list_run_windows, validate_run_windows
@@ -30,10 +31,11 @@ from warrener.messages.turns import SHARED_FIELDS
 from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.generated_tasks import add_generated_tasks
-from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.plan import RunPlan, TaskPlan, get_spec_size_error
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
 from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.scheduler.lifecycle.admission import check_installation_support
 from warrener_services.scheduler.lifecycle.expansion import build_item_rows, build_task_row, get_parent_deadline
 from warrener_services.scheduler.lifecycle.helper_tasks import load_task
@@ -121,16 +123,17 @@ class CallAppender:
             raise InvalidWorkflowError([f"a driver's task cannot have {unsupported[0]}; the driver decides what runs"])
         try:
             fields = apply_overrides(self._overrides, name, fields, is_call=True)
+            fields, arguments = _split_arguments(fields)
             document = {**self._header, "tasks": {_CALL_NAME: fields}}
-            definition = WorkflowDefinition.parse(document, locate=lambda path: format_path(path), add_converters=False)  # noqa: PLW0108 - it is not worth caching
+            definition = _parse_call(json.dumps(document))
             windows = list_run_windows(document) if "awaits" in fields else ()
             if problems := [
                 *check_installation_support(tick, definition),
-                *validate_run_windows(tick.tx, run, windows),
+                *(validate_run_windows(tick.tx, run, windows) if windows else ()),
             ]:
                 raise InvalidWorkflowError(problems)  # noqa: TRY301 - it gets the same treatment
             plan = definition.plan({}, run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget())
-            return [*reversed(tick.prepare_plan(plan).tasks)]
+            return [*reversed(tick.prepare_plan(_add_arguments(plan, arguments)).tasks)]
         except InvalidWorkflowError as error:
             raise InvalidWorkflowError([_CALL_PREFIX.sub("", problem) for problem in error.problems]) from None
 
@@ -157,6 +160,33 @@ class CallAppender:
         row = self._rows[task.n] = _insert_task(self._tick, self._run, task, get_planned_duration_s(task, None))
         self._next += 1
         return row
+
+
+@lru_cache(maxsize=32)
+def _parse_call(document: str) -> WorkflowDefinition:
+    # With a `locate` function of its own, it does not displace whole workflows from their cache.
+    return WorkflowDefinition.parse(json.loads(document), locate=partial(format_path), add_converters=False)
+
+
+def _split_arguments(fields: Mapping[str, Json]) -> tuple[Mapping[str, Json], Json]:
+    """Separate arguments that are plain data from a task's fields, so that the calls of a function are parsed once."""
+    arguments, path = fields.get("kwargs"), ("tasks", _CALL_NAME, "kwargs")
+    if not (fields.get("function") and isinstance(arguments, dict)) or [*find_non_json(arguments, path)]:
+        return fields, None
+    if TEMPLATE_OPEN in (text := dump_json(arguments)) or "{%" in text:
+        return fields, None
+    return {**fields, "kwargs": {}}, arguments
+
+
+def _add_arguments(plan: RunPlan, arguments: Json) -> RunPlan:
+    if not arguments:
+        return plan
+    task, *builders = plan.tasks
+    body = {**task.spec.get("template", task.spec), "kwargs": arguments}
+    spec = {**task.spec, "template": body} if task.is_unresolved else body
+    if problem := get_spec_size_error(text := dump_json(spec)):
+        raise InvalidWorkflowError([problem])
+    return replace(plan, tasks=(replace(task, spec=spec, spec_json=text), *builders))
 
 
 def append_tasks(tick: Tick, run: RunRow, plan: RunPlan, paths_s: Sequence[float], dependents: Collection[str]) -> None:
