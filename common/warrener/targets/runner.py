@@ -266,7 +266,9 @@ class ResourceUsageMonitor:
             return used_bytes or self._sum_counters("memory.stat", (b"anon", b"shmem"))
         pids = self._list_processes()
         upper_bound = sum(map(system.read_resident_bytes, pids))
-        return system.measure_memory_bytes(pids) if upper_bound > min(self._peak_bytes, self._max_bytes) else 0
+        # The kernel records the peak of each process, so a single one is measured only to enforce the limit.
+        threshold = min(self._peak_bytes, self._max_bytes) if len(pids) > 1 else self._max_bytes
+        return system.measure_memory_bytes(pids) if upper_bound > threshold else 0
 
     def get_next_sample_delay_s(self, now: float) -> float:
         """Return the time until the next sample is due."""
