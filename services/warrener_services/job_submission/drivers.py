@@ -136,15 +136,18 @@ class DriverProcesses:
         self._idle: dict[TaskRef, _Process] = {}
         """The one that has been idle for longest comes first."""
         self._active: dict[AttemptRef, _Process] = {}
-        self._owners: set[AttemptRef] = set()
+        self._turns: set[AttemptRef] = set()
         self._removals: set[asyncio.Task[None]] = set()
 
-    def owns_job_of(self, ref: AttemptRef) -> bool:
-        """Return whether the job that an attempt has started is a driver's process, which is removed here."""
-        return ref in self._owners
+    def forget_turn(self, ref: AttemptRef) -> bool:
+        """Return whether an ended attempt was a turn. Its only files are those of a process, which are removed here."""
+        is_turn = ref in self._turns
+        self._turns.discard(ref)
+        return is_turn
 
     async def execute(self, assignment: AssignedAttempt, page: HistoryPage) -> dict[str, Json]:
         """Execute one turn, and return its `TurnReport`."""
+        self._turns.add(assignment.ref)
         process = self._idle.pop(assignment.ref.task, None) or _Process()
         if process.idle_timer is not None:
             process.idle_timer.cancel()
@@ -197,15 +200,11 @@ class DriverProcesses:
             expire(next(iter(self._idle)))
 
     def _discard(self, process: _Process) -> None:
-        async def remove(ref: AttemptRef) -> None:
-            await self._jobs.remove(ref)
-            self._owners.discard(ref)
-
         process.pipes.close()
         if process.idle_timer is not None:
             process.idle_timer.cancel()
         if process.assignment is not None:
-            self._removals.add(removal := asyncio.create_task(remove(process.assignment.ref)))
+            self._removals.add(removal := asyncio.ensure_future(self._jobs.remove(process.assignment.ref)))
             removal.add_done_callback(self._removals.discard)
 
     async def _run_turn(self, assignment: AssignedAttempt, process: _Process, replayed: int) -> dict[str, Json]:
@@ -214,7 +213,6 @@ class DriverProcesses:
             process.started = await self._jobs.start(assignment, partial(process.create_pipes, directory))
             process.log = JobLogFollower(process.started.reader, assignment, process.started.redactor)
             process.assignment = assignment
-            self._owners.add(assignment.ref)
         await self.extend_lease(assignment)
         assignment.redact = process.started.redactor.redact_message
         process.log.continue_in(assignment)

@@ -424,7 +424,7 @@ class JobExecutor:
         return await self._files.examine(request, self._inherited_env.select(env))
 
     async def clean_up(self, ref: AttemptRef) -> None:
-        if not self.drivers.owns_job_of(ref):
+        if not self.drivers.forget_turn(ref):
             await self._remove_attempt(ref)
 
     async def _remove_attempt(self, ref: AttemptRef) -> None:

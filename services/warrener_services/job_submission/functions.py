@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import glob
 import hashlib
+import marshal
 import os
 import secrets
 import socket
@@ -20,6 +21,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from importlib import resources
+from importlib.machinery import SourceFileLoader
+from importlib.util import MAGIC_NUMBER, source_hash
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -78,7 +81,9 @@ class FunctionJobs:
         return {"sdk": (self._site.code_dir / _read_sdk()[0]).absolute(), "code": code_dir.absolute()}
 
     def build_command(self, dispatch: Dispatch, spec: JobSpec) -> JobSpec:
-        """Return the spec of a function job with the command and the variables that call the function. This blocks."""
+        """Install the SDK, and return a job's spec with the command that calls its function. This blocks."""
+        with translate_os_errors("cannot install the modules that call the function"):
+            _install_sdk(self._site.code_dir)
         host, support, project_dir = self._files.host, self.get_support_dir(dispatch), self._files.get_project_dir(spec)
         code = {n: path if host.is_local else support / n for n, path in self.get_code_dirs(dispatch, spec).items()}
         request = {
@@ -143,7 +148,6 @@ class FunctionJobs:
         """
         files, code_dirs = self._files.open(dispatch, report_wait), self.get_code_dirs(dispatch, spec)
         with translate_os_errors("cannot stage the function's code and arguments"):
-            await run_in_thread(_install_sdk, self._site.code_dir)
             if spec.code is not None:
                 await files.install_functions(spec.code)
             try:
@@ -332,15 +336,22 @@ def _check_not_stale(read: Iterable[Entry], upstream: FileView, dispatch: Dispat
 
 @cache
 def _read_sdk() -> tuple[str, dict[str, bytes]]:
-    """Return a directory name for the modules that function jobs import, and their source by path."""
-    root = resources.files("warrener")
-    names = ("__init__.py", "core/__init__.py", "core/errors.py")
-    modules = {f"warrener/{name}": root.joinpath(name).read_bytes() for name in names}
+    """Return a directory name for the modules that function jobs import, and their source and bytecode by path."""
+    root, digest, modules = resources.files("warrener"), hashlib.sha256(), dict[str, bytes]()
+    files = {f"warrener/{name}": root / name for name in ("__init__.py", "core/__init__.py", "core/errors.py")}
     for name, directory in (("warrener/sdk", root / "sdk"), ("fallback/cloudpickle", resources.files("cloudpickle"))):
-        modules |= {
-            f"{name}/{file.name}": file.read_bytes() for file in directory.iterdir() if file.name.endswith(".py")
-        }
-    return f"sdk-{hashlib.sha256(repr(sorted(modules.items())).encode()).hexdigest()[:16]}", modules
+        files |= {f"{name}/{file.name}": file for file in directory.iterdir() if file.name.endswith(".py")}
+    for name, file in sorted(files.items()):
+        modules[name] = source = file.read_bytes()
+        digest.update(repr((name, source)).encode())
+        # Compiling the copy would delay a project's first run. See PEP 552 for the header.
+        header, code = (
+            MAGIC_NUMBER + b"\3\0\0\0" + source_hash(source),
+            SourceFileLoader(name, str(file)).get_code(name),
+        )
+        cached = f"{Path(name).parent}/__pycache__/{Path(name).stem}.{sys.implementation.cache_tag}.pyc"
+        modules[cached] = header + marshal.dumps(code)
+    return f"sdk-{digest.hexdigest()[:16]}", modules
 
 
 def _install_sdk(directory: Path) -> None:
