@@ -177,6 +177,7 @@ IS_FAILED = text("state = 'failed'")
 IS_CANCELLED = text("state = 'cancelled'")
 IS_UNSUCCESSFUL = text("finished_at IS NOT NULL AND state <> 'succeeded'")
 IS_DELAYED = text("(state = 'deferred' OR (state = 'waiting' AND due_at IS NOT NULL))")
+IS_HELD = text("state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL")
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
@@ -437,6 +438,7 @@ tasks = Table(
     _build_partial_index("tasks_due", text("due_at IS NOT NULL"), "due_at"),
     _build_partial_index("tasks_late", HAS_DEADLINE, "deadline_at"),
     _build_partial_index("tasks_in_flight", IS_IN_FLIGHT, "shard"),
+    _build_partial_index("tasks_held", IS_HELD, "run", "groups", "n"),
     # The remaining indexes serve monitoring. A task that succeeds without a delay writes to none.
     _build_partial_index("tasks_unsuccessful", IS_UNSUCCESSFUL, "run", "state", "cause"),
     _build_partial_index("tasks_failed", IS_FAILED, "finished_at"),

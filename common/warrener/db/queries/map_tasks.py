@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from functools import cache
 
-from sqlalchemy import Text, and_, bindparam, case, exists, func, literal_column, select
+from sqlalchemy import Executable, Text, and_, bindparam, case, exists, func, literal_column, select
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
-from warrener.db.queries.base import BaseQueries, build_task_refs_parameter
+from warrener.db.queries.base import BaseQueries, SqlRowListParameter, build_task_refs_parameter
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
 from warrener.db.tables import IS_OPEN, items, maps, tasks
 
@@ -37,6 +38,16 @@ _SELECT_PROGRESS = (
     .where(maps.c.run == bindparam("run"), maps.c.size > 0)
     .group_by(maps.c.n, maps.c.size, VISIBLE_STATE)
 )
+_SELECT_LAST_NUMBERS = select(
+    select(func.max(tasks.c.n)).where(tasks.c.run == bindparam("run")).scalar_subquery(),
+    select(func.max(maps.c.first + maps.c.size - 1)).where(maps.c.run == bindparam("run")).scalar_subquery(),
+)
+
+
+@cache
+def _build_select_by_refs(dialect: str) -> tuple[Executable, SqlRowListParameter]:
+    bound = build_task_refs_parameter(dialect)
+    return select(maps).join(bound.table, and_(maps.c.run == bound.table.c.run, maps.c.n == bound.table.c.n)), bound
 
 
 class MapTaskQueries(BaseQueries):
@@ -50,15 +61,12 @@ class MapTaskQueries(BaseQueries):
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, MapTaskRow]:
         if not refs:
             return {}
-        bound = build_task_refs_parameter(self._dialect)
-        key = bound.table.c
-        query = select(maps).join(bound.table, and_(maps.c.run == key.run, maps.c.n == key.n))
+        query, bound = _build_select_by_refs(self._dialect)
         return {row.ref: row for row in self._fetch_all(MapTaskRow, query, bound.bind(refs))}
 
     def get_last_task_number(self, run: RunId) -> int:
         """Return the highest task number in a run, including the numbers reserved for map items."""
-        last = self._connection.scalar(select(func.max(tasks.c.n)).where(tasks.c.run == run))
-        reserved = self._connection.scalar(select(func.max(maps.c.first + maps.c.size - 1)).where(maps.c.run == run))
+        last, reserved = self._connection.execute(_SELECT_LAST_NUMBERS, {"run": run}).one()
         return max(last or 0, reserved or 0)
 
     def get_item_chunk(self, ref: TaskRef, index: int) -> MapItemChunkRow | None:

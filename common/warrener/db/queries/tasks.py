@@ -19,11 +19,13 @@ from sqlalchemy import (
     Executable,
     Integer,
     LargeBinary,
+    Row,
     Select,
     Text,
     and_,
     bindparam,
     case,
+    exists,
     func,
     literal,
     literal_column,
@@ -77,12 +79,14 @@ from warrener.db.rows.tasks import (
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.db.tables import (
     IS_DELAYED,
+    IS_HELD,
     IS_IN_FLIGHT,
     IS_READY,
     IS_UNSUCCESSFUL,
     attempts,
     build_creation_key,
     get_field_names,
+    logs,
     maps,
     needs,
     resource_suggestions,
@@ -116,13 +120,22 @@ _LIST_COLUMNS = (
 )
 _SELECT_SMALL = select(*_SMALL_COLUMNS)
 """A query for tasks without their `message` and `output` columns, which can be large."""
-_SELECT_FILES = select(tasks.c.n, tasks.c.files).where(
-    tasks.c.run == bindparam("run"),
-    tasks.c.n.in_(bindparam("numbers", expanding=True)),
-    tasks.c.files.is_not(None),
-    tasks.c.state == TaskState.SUCCEEDED,
+_NEXT_HELD_GROUPS = select(func.min(tasks.c.groups)).where(
+    tasks.c.run == bindparam("run"), IS_HELD, tasks.c.groups > bindparam("after")
 )
-_MAX_FILES_PER_QUERY = 1_000
+_SELECT_HELD = (
+    select(tasks.c.groups, *_SMALL_COLUMNS)
+    .where(
+        tasks.c.run == bindparam("run"), IS_HELD, tasks.c.groups == _NEXT_HELD_GROUPS.correlate(None).scalar_subquery()
+    )
+    .order_by(tasks.c.n)
+    .limit(LIMIT_PARAMETER)
+)
+_SELECT_ATTEMPTS = (
+    select(attempts)
+    .where(attempts.c.run == bindparam("run"), attempts.c.n == bindparam("n"))
+    .order_by(attempts.c.attempt)
+)
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _CHECKED_TYPES: dict[str, type] = {
     column.name: column.type.python_type
@@ -168,6 +181,11 @@ _IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 """The condition that users see a task. The task that reads the items of a map is reported through that map."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
     tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), _IS_LISTED)
+)
+_COUNT_BY_STATE = (
+    select(VISIBLE_STATE, func.count())
+    .where(tasks.c.run == bindparam("run"), _IS_LISTED, IS_COUNTED)
+    .group_by(VISIBLE_STATE)
 )
 _SELECT_COLLAPSED = _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED)
 _SELECT_FOR_DISPLAY = _SELECT_COLLAPSED.order_by(None).order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER)
@@ -246,8 +264,7 @@ class TaskQueries(BaseQueries):
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return the number of a run's tasks in each state."""
-        query = select(VISIBLE_STATE, func.count()).where(tasks.c.run == run, _IS_LISTED, IS_COUNTED)
-        return self._fetch_dict(query.group_by(VISIBLE_STATE))
+        return self._fetch_dict(_COUNT_BY_STATE, {"run": run})
 
     def count_cache_hits(self, run: RunId) -> int:
         """Return how many of a run's tasks outside maps got a cached result."""
@@ -367,23 +384,16 @@ class TaskQueries(BaseQueries):
     def list_ready_by_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
         return self._select(_SELECT_SMALL.where(_build_run_condition(run, numbers), IS_READY).limit(limit))
 
-    def list_held(
-        self, run: RunId, limit: int, full_groups: Sequence[str] = (), numbers: range | None = None
-    ) -> Sequence[TaskRow]:
-        """Return a run's tasks that are waiting only for a pause to end or for capacity in their groups.
+    def list_held(self, run: RunId, limit: int, full_groups: Sequence[str] = ()) -> Sequence[TaskRow]:
+        """Return a run's first tasks that are waiting only for a pause to end or for capacity in their groups.
 
-        Tasks that belong to one of the `full_groups` may be omitted.
+        Tasks that belong to one of the `full_groups` are omitted. Each combination of groups costs at most one query.
         """
-        is_held = and_(
-            _build_run_condition(run, numbers),
-            tasks.c.state == TaskState.WAITING,
-            tasks.c.unmet_needs == 0,
-            tasks.c.due_at.is_(None),
-        )
-        query = _SELECT_SMALL.where(is_held).limit(limit)
-        if full_groups:
-            query = query.where(~self._build_in_groups_condition(is_held, set(full_groups)))
-        return self._select(query)
+        bound, found = {"run": run, "after": "", "limit": limit}, list[Row[Any]]()
+        while page := self._connection.execute(_SELECT_HELD, bound).all():
+            found += (row for row in page if {*full_groups}.isdisjoint(_parse_names(row[0])))
+            bound["after"] = page[0][0]
+        return self._parse_rows(row[1:] for row in sorted(found, key=lambda row: row.n)[:limit])
 
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         """Return a map's items that are neither finished nor being cancelled."""
@@ -516,13 +526,14 @@ class TaskQueries(BaseQueries):
 
     def get_files(self, run: RunId, numbers: Sequence[int]) -> dict[int, str]:
         """Return the `files` column of those of some tasks that have succeeded, and have a value in it."""
-        return {
-            n: text
-            for start in range(0, len(numbers), _MAX_FILES_PER_QUERY)
-            for n, text in self._connection.execute(
-                _SELECT_FILES, {"run": run, "numbers": numbers[start : start + _MAX_FILES_PER_QUERY]}
-            )
-        }
+        query, bound = _build_select_by_refs(self._dialect, ("n", "state", "files"))
+        rows = self._connection.execute(query, bound.bind((run, n) for n in numbers)).all()
+        return {n: text for n, state, text in rows if text is not None and state == TaskState.SUCCEEDED}
+
+    def filter_with_logs(self, refs: Collection[TaskRef]) -> set[int]:
+        """Return the numbers of those of some tasks that have printed anything, in any attempt."""
+        query, bound = _build_select_with_logs(self._dialect)
+        return set(self._connection.scalars(query, bound.bind(refs))) if refs else set()
 
     def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, EdgeCondition | None]]:
         """Return `(upstream, condition)` for each dependency of a task."""
@@ -644,8 +655,7 @@ class TaskQueries(BaseQueries):
                 )
 
     def list_attempts(self, ref: TaskRef) -> Sequence[EndedAttemptRow]:
-        query = select(attempts).where(attempts.c.run == ref.run, attempts.c.n == ref.n)
-        return self._fetch_all(EndedAttemptRow, query.order_by(attempts.c.attempt))
+        return self._fetch_all(EndedAttemptRow, _SELECT_ATTEMPTS, ref._asdict())
 
     def list_attempts_by_task(self, run: RunId, numbers: Collection[int]) -> dict[int, list[EndedAttemptRow]]:
         """Return the ended attempts of several tasks of a run, oldest first. Tasks without any are left out."""
@@ -665,7 +675,7 @@ class TaskQueries(BaseQueries):
         return self._fetch_all(AttemptUsageRow, query.order_by(*usage.primary_key), bound.bind(refs))
 
     def _select(self, query: Executable, parameters: Parameters = None) -> Sequence[TaskRow]:
-        return self._parse_rows(self._connection.execute(query, parameters))
+        return self._parse_rows(self._connection.execute(query, parameters).all())
 
     def _parse_rows(self, rows: Iterable[Sequence[Any]]) -> list[TaskRow]:
         found: list[TaskRow] = []
@@ -719,6 +729,13 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
     bound = build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
     return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
+
+
+@lru_cache
+def _build_select_with_logs(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    bound = build_task_refs_parameter(dialect)
+    has_log = exists().where(logs.c.run == bound.table.c.run, logs.c.n == bound.table.c.n)
+    return select(bound.table.c.n).where(has_log), bound
 
 
 @lru_cache

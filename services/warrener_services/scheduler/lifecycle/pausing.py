@@ -45,16 +45,18 @@ def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], N
         _release_run(tick, inner, start_task)
     if run in tick.state.runs.paused:
         return
-    for row in map(
-        tick.tasks.get_current,
-        (*tick.tx.tasks.list_held(run, _BATCH_SIZE, throttle.full_groups), *tick.throttles.held[run]),
-    ):
-        if not _is_held(row) or tick.fail_if_corrupt(row) or tick.throttles.get_capacity(row) < 1:
+    # The rows that this tick has changed are still in the page, so it must be longer by their number.
+    free = max((limit - throttle.active[group] for group, limit in throttle.limits.items()), default=_BATCH_SIZE)
+    limit = min(max(1, free) + len(tick.tasks.changed), _BATCH_SIZE)
+    stored, has_progressed = tick.tx.tasks.list_held(run, limit, throttle.full_groups), False
+    for row in map(tick.tasks.get_current, (*stored, *tick.throttles.held[run])):
+        if not _is_held(row):
             continue
-        if row.kind == TaskKind.WORKFLOW:
-            start_task(tick, row)
-        else:
-            release_task(tick, row)
+        if not tick.fail_if_corrupt(row) and tick.throttles.get_capacity(row) >= 1:
+            (start_task if row.kind == TaskKind.WORKFLOW else release_task)(tick, row)
+        has_progressed |= not _is_held(row)
+    if has_progressed and len(stored) == limit:  # Other groups may have room for tasks beyond this page.
+        tick.throttles.freed_runs.add(run)
 
 
 def _is_held(row: TaskRow) -> bool:
@@ -112,8 +114,7 @@ def release_held_tasks(tick: Tick, run: RunRow) -> bool:
     if run.paused_at is not None:
         return True
     throttle = tick.state.runs.throttles.get(run.id)
-    read = partial(tick.tx.tasks.list_held, run.id, _BATCH_SIZE, [] if throttle is None else throttle.full_groups)
-    found, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
+    found = tick.tx.tasks.list_held(run.id, _BATCH_SIZE, [] if throttle is None else throttle.full_groups)
     stored = [*map(tick.tasks.get_current, found)]
     # Include tasks that a pause held earlier in this tick.
     rows = {row.ref: row for row in (*stored, *tick.tasks.list_changed_in_run(run.id))}
@@ -121,7 +122,7 @@ def release_held_tasks(tick: Tick, run: RunRow) -> bool:
     for row in held:
         release_task(tick, row)
     # Rows that this tick has already changed still fill the page until they are committed, and can hide other rows.
-    return _continue_next_tick(tick, is_done=is_complete or all(map(_is_held, (*stored, *held))))
+    return _continue_next_tick(tick, is_done=len(found) < _BATCH_SIZE or all(map(_is_held, (*stored, *held))))
 
 
 def _continue_next_tick(tick: Tick, *, is_done: bool) -> bool:
