@@ -26,6 +26,8 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 from warrener.scheduling.alerts import summarize_params
 
+MAX_OUTPUT_ITEMS = 10
+"""The number of items of each map whose output is shown while a run is followed."""
 MAX_TASKS_PER_DRIVE = 200
 """The maximum number of tasks in one request of a driver. The scheduler does nothing else while it plans them."""
 
@@ -424,6 +426,10 @@ class RunDetailView(RunView):
     counts: ResponseDict[Int64] = Field(default={}, description="The number of tasks in each state.")
     cached: Int64 = Field(default=0, description="The number of tasks and map items that got a cached result.")
     tasks: ResponseTable[TaskView] = Field(default=[])
+    tasks_with_logs: ResponseList[Int64] = Field(
+        default=[],
+        description=f"The numbers of the `tasks` with a log. For a map, its first {MAX_OUTPUT_ITEMS} items count.",
+    )
     omitted: Int64 = Field(
         default=0, description="The number of tasks that were omitted because of the requested limit."
     )

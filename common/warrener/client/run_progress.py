@@ -19,7 +19,7 @@ from functools import partial
 from itertools import islice
 from typing import Literal, NamedTuple, TextIO, TypeVar
 
-from warrener.api.runs import RunDetailView
+from warrener.api.runs import MAX_OUTPUT_ITEMS, RunDetailView
 from warrener.api.tasks import MapItemsView, TaskView
 from warrener.client.map_progress import format_map_progress, get_active_state
 from warrener.client.sync_client import Client
@@ -27,15 +27,15 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, get_function_name, get_map_name, is_environment_task
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, get_function_name, get_map_name, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, DeferredWaitType, TaskState
 
 T = TypeVar("T")
 
 MAX_FOLLOWED_TASKS = 200
 """The number of tasks in an update. In a larger run, failed and running tasks come first."""
-MAX_OUTPUT_ITEMS, MAX_OUTPUT_TASKS = 10, 100
-"""The number of items of each map, and of tasks and items in total, whose output is shown."""
+MAX_OUTPUT_TASKS = 100
+"""The number of tasks and items whose output is shown."""
 MAX_TASK_LINES, MAX_RUN_LINES = 200, 1_000
 """The number of output lines that are shown for one attempt, and for the whole run."""
 MAX_LINE_CHARS = 1_000
@@ -45,8 +45,8 @@ STREAMS: tuple[Literal["stdout"], Literal["stderr"]] = ("stdout", "stderr")
 
 _POLL_S = 1.0
 """The longest time between two updates. New output does not end a long poll, so it is fetched this often."""
-_MIN_PAUSE_S, _PAUSE_PER_LISTED_TASK_S = 0.1, 0.003
-"""An update takes about 0.3 ms of CPU time per listed task. The pause keeps that to a tenth of one core."""
+_MIN_PAUSE_S, _MAX_PAUSE_S, _PAUSE_PER_TASK_S = 0.2, 1.0, 0.0001
+"""The pause after an update grows while a run keeps changing, and with the tasks that the server has to count."""
 _EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
 _SLOW_BUILD_S = 10.0
 _MAX_EXPLAINED = 5
@@ -234,7 +234,7 @@ class RunFollower:
             output_since: The output of tasks that ended before this time is left out.
         """
         output, waits = _OutputReader(self.client, output_since), _WaitExplainer(self.client)
-        etag = ""
+        etag, pause_s, asked_s = "", _MIN_PAUSE_S, time.monotonic()
 
         def poll() -> RunDetailView:
             detail = self.client.get_status(run, wait_s=_POLL_S if etag else 0, etag=etag, max_tasks=MAX_FOLLOWED_TASKS)
@@ -249,10 +249,12 @@ class RunFollower:
 
         while not (detail := self.retry(poll)).is_finished:
             etag = detail.etag
-            # A large run changes constantly, and counting its tasks takes the server longer.
-            counting_pause_s = min(detail.task_count / 3_000, 1 + detail.task_count / 25_000, 4)
-            pause_s = _MIN_PAUSE_S + _PAUSE_PER_LISTED_TASK_S * len(detail.tasks) + counting_pause_s
-            self.retry(partial(self.client.has_finished, run, wait_s=pause_s))
+            is_busy = time.monotonic() - asked_s < _POLL_S
+            pause_s = min(1.5 * pause_s, _MAX_PAUSE_S) if is_busy else _MIN_PAUSE_S
+            self.retry(
+                partial(self.client.has_finished, run, wait_s=pause_s + min(_PAUSE_PER_TASK_S * detail.task_count, 20))
+            )
+            asked_s = time.monotonic()
         return detail
 
 
@@ -335,9 +337,12 @@ class _OutputReader:
                     break
 
     def _find_attempts(self, run: RunDetailView, prefix: str) -> None:
-        for driver in (task for task in run.tasks if task.is_driver):
+        with_logs = {*run.tasks_with_logs}
+        for driver in (task for task in run.tasks if task.is_driver and task.n in with_logs):
             self._add_task(run.id, driver, prefix)
         for task in list_own_tasks(run):
+            if task.n not in with_logs and task.kind != TaskKind.WORKFLOW:
+                continue
             if task.is_call:
                 self._add_call(run.id, task, prefix)
             elif task.items is None:

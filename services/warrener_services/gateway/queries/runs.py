@@ -17,6 +17,7 @@ from cachetools import LRUCache, cached
 from pydantic import ValidationError
 
 from warrener.api.runs import (
+    MAX_OUTPUT_ITEMS,
     ArchivedRunView,
     AuditEntryView,
     RunDetailView,
@@ -333,7 +334,12 @@ def _read_task_fields(tx: Transaction, run: RunRow, max_tasks: int | None) -> di
         if truncated
         else sum(TaskFlag.CACHE_HIT in row.flags for row in rows if row.parent is None)
     )
+    # A map counts as having a log if one of its first items has one.
+    owners = {row.n: row.n for row in rows if row.attempt}
+    for items in tx.maps.load([row.ref for row in rows if row.n in maps]).values():
+        owners |= dict.fromkeys(range(items.first, items.first + min(items.created, MAX_OUTPUT_ITEMS)), items.n)
     return {
+        "tasks_with_logs": sorted({owners[n] for n in tx.tasks.filter_with_logs([TaskRef(run.id, n) for n in owners])}),
         "counts": counts,
         "cached": sum(items.cached for items in maps.values()) + cached_count,
         "tasks": build_task_views(tx, rows, maps),
