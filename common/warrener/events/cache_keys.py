@@ -18,7 +18,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
 from warrener.workflows.planning.job_templates import describe_commands
-from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec
+from warrener.workflows.planning.unresolved_spec import TaskResults, build_context
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
@@ -62,6 +62,7 @@ _FILE_PREFIX, _UPSTREAM_PREFIX = "file:", "needs:"
 _RESOURCE_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:CPUS|MEMORY|GPUS)")
 _MAX_KEY_LENGTH = 2_000
 _MAX_NAMED_CHANGES = 3
+_dump_sorted = json.JSONEncoder(sort_keys=True).encode
 
 
 class CacheKey(NamedTuple):
@@ -78,16 +79,9 @@ class CacheKey(NamedTuple):
     parts: dict[str, str]
 
 
-def render_cached_spec(
-    unresolved_spec: Mapping[str, Any], results: TaskResults, eval_budget: TemplateCostBudget
-) -> dict[str, Json]:
-    """Render the spec of a cached task without its `defer` token, which must not affect the key.
-
-    Raises:
-        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
-    """
-    without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
-    return resolve_spec(without_token, results, eval_budget=eval_budget)
+def without_defer_token(unresolved_spec: Mapping[str, Any]) -> dict[str, Json]:
+    """Return the spec of a cached task in the form that is rendered for its key, which that token must not affect."""
+    return {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
 
 
 def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, Json]) -> bool:
@@ -123,7 +117,7 @@ def compute_cache_key(
 
     Args:
         unresolved_spec: The task's unresolved spec.
-        body: The task's spec from `render_cached_spec`.
+        body: The rendered result of `without_defer_token`.
         results: The upstream results that its templates refer to.
         root: The top-level run.
         callers: The name, sub-workflow and map item of each task that encloses this one, innermost first.
@@ -178,13 +172,14 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
             part[name] = _get_relevant_value(name, value)
     if "function" in body or ("items" in body and "code" in body):  # A stage task may copy any uploaded file.
         parts["code"] = body.get("fingerprint") or body.get("code")
-    if _RESOURCE_ENV_VAR_PATTERN.search(json.dumps(parts)):
-        parts["resources"] = body.get("resources")
+    texts = {name: _dump_sorted(part) for name, part in parts.items() if part is not None}
+    if any(map(_RESOURCE_ENV_VAR_PATTERN.search, texts.values())):
+        texts["resources"] = _dump_sorted(body.get("resources"))
     if not body.get("directory"):
-        return parts
+        return texts
     # The workflow's directory can be moved. Its files count by their contents.
-    prefix = json.dumps(f"{body['directory']}/")[1:-1]
-    return {name: json.dumps(part, sort_keys=True).replace(prefix, "\0") for name, part in parts.items()}
+    prefix = _dump_sorted(f"{body['directory']}/")[1:-1]
+    return {name: text.replace(prefix, "\0") for name, text in texts.items()}
 
 
 def _get_relevant_value(field: str, value: Json) -> Json:
@@ -220,7 +215,7 @@ def _render_key(
 
 
 def _compute_digest(value: Json) -> str:
-    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()
+    return hashlib.sha256(_dump_sorted(value).encode()).hexdigest()
 
 
 def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> str:

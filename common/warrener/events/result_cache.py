@@ -73,7 +73,7 @@ def finish_leader(
     result = journal.rows.results.get_one(condition.key)
     if result is None or result.ticket != wait.ticket or result.output is not None:
         return
-    attempts = journal.tx.tasks.list_attempts(TaskRef(wait.run, wait.n))
+    attempts = () if attempt == 1 else journal.tx.tasks.list_attempts(TaskRef(wait.run, wait.n))
     lost = sum(
         item.cause == FailureCause.LOST and item.started_at is not None and item.ended_at >= wait.at
         for item in attempts
@@ -89,30 +89,25 @@ def finish_leader(
 
 
 class ResultUse(NamedTuple):
-    """Says that a task of `run` has succeeded with a cached result, or has created its `files` again.
+    """A cache hit. `task_id` is that of the task's key, and `is_new` says that the statistics lack its lookup."""
 
-    `task_id` is that of the task's key, and `is_new` says that the statistics do not have its lookup yet.
-    """
-
-    run: RunId
-    project: str
     key: str
     ticket: str
-    files: str | None
-    task_id: str = ""
-    is_new: bool = False
+    task_id: str
+    is_new: bool
 
 
-def record_uses(journal: EventJournal, uses: Sequence[ResultUse]) -> None:
-    """Count hits, and let their results outlive the earlier runs."""
-    results = journal.rows.results.get(use.key for use in uses)
-    for use in uses:
-        journal.cache_stats[use.project].update(lookups=use.is_new, hits=use.is_new)
-        if (result := results.get(use.key)) is not None and result.ticket == use.ticket and result.output is not None:
-            results[use.key] = result._replace(
-                task_id=use.task_id or result.task_id, files=use.files, used_at=journal.now, holder_run=use.run
-            )
-    journal.rows.results.put(*results.values())
+def record_uses(journal: EventJournal, run: RunId, project: str, uses: Sequence[ResultUse]) -> None:
+    """Count the hits of a run, and let their results outlive the earlier runs."""
+    new_count = sum(use.is_new for use in uses)
+    journal.cache_stats[project].update(lookups=new_count, hits=new_count)
+    journal.rows.mark_results_used(run, [use[:3] for use in uses], journal.now)
+
+
+def replace_result_files(journal: EventJournal, run: RunId, key: str, ticket: str, files: str | None) -> None:
+    """Give a cached result the files that a run has created again."""
+    if (result := journal.rows.results.get_one(key)) is not None and result.ticket == ticket and result.output:
+        journal.rows.results.put(result._replace(files=files, used_at=journal.now, holder_run=run))
 
 
 def release_leader(journal: EventJournal, wait: TaskWaitRow) -> TaskWaitRow:

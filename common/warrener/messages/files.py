@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from functools import lru_cache
 from typing import Annotated, Final, NamedTuple
 
 from pydantic import Field, StringConstraints
@@ -73,6 +74,7 @@ class TaskFiles(NamedTuple):
         return json.dumps(self if self.written or self.found else self[:-2], separators=(",", ":"))
 
 
+@lru_cache(maxsize=256)
 def parse_task_files(text: str | None) -> TaskFiles:
     """Parse the `files` column of a task or a cache entry. A corrupt value refers to a manifest that no store has."""
     try:

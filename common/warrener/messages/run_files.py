@@ -18,8 +18,7 @@ PAGE_ENTRIES = 500
 LISTED_FILE_BYTES = 120
 """The size of a `ListedFile` in a page, without its path."""
 MAX_LISTED_PATHS = 20
-MAX_DRY_RUN_TASKS = 250_000
-"""The maximum number of tasks and items in a dry run."""
+_MAX_RESPONSE_TASKS = 250_000
 MAX_CLEANED_RUNS = 20_000
 """The maximum number of runs whose directories one cleanup of a site considers."""
 LAYER_PAGE: Final = -2
@@ -160,7 +159,7 @@ class RunFileResponse(MessageBody):
     """Why a cleanup has kept files that may be unused."""
     problems: list[MessageText] = Field(default=[], max_length=100)
     """What a cleanup could not delete."""
-    tasks: list[LayerTask] = Field(default=[], max_length=MAX_DRY_RUN_TASKS)
+    tasks: list[LayerTask] = Field(default=[], max_length=_MAX_RESPONSE_TASKS)
     """The tasks of the layers whose manifests, or whose temporary outputs, are missing."""
     page: dict[str, Json] | None = None
     """A `ListingPage`."""

@@ -15,6 +15,7 @@ that begin to wait for the same `awaits` conditions in the same tick get the sam
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property, lru_cache
@@ -187,6 +188,19 @@ class TaskWaitState:
     call: CallState | None = None
     exception: str | None = None
     driver: DriverState | None = None
+
+    def with_changes(self, fields: Mapping[str, object]) -> TaskWaitState:
+        """Return a copy with other values in some fields. `dataclasses.replace` takes twenty times as long."""
+        assert fields.keys() <= self.__dataclass_fields__.keys()
+        changed = object.__new__(TaskWaitState)
+        vars(changed).update(vars(self), **fields)
+        vars(changed).pop("text", None)
+        return changed
+
+    @property
+    def has_waited(self) -> bool:
+        """Whether the event processor may have a wait of the task."""
+        return bool(self.ticket or self.last_await or self.first_lookup_at or self.defer_tokens or self.external_job_id)
 
     @property
     def history(self) -> TaskWaitState:

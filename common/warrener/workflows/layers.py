@@ -51,6 +51,8 @@ class DependencyGraph:
     ) -> None:
         self.needs: dict[int, dict[int, bool]] = {n: {} for n in sorted(tasks)}
         """The upstream tasks of each task, each with whether its items need only some of the upstream items."""
+        self.numbers: dict[str, int] = {}
+        """The numbers of the tasks by name, if the graph was built from rows."""
         self.links = {n: [link.n for link in list_links(fields)] for n, fields in tasks.items() if "links" in fields}
         """The tasks that the `needs` of a map's items refer to."""
         for upstream, n, condition in sorted(edges, key=lambda edge: edge[:2]):
@@ -66,7 +68,9 @@ class DependencyGraph:
         tasks = {row.n: row.for_each if '"for_each"' in row.spec else {} for row in rows}
         has_driver = any(row.policy.is_driver for row in rows)  # Its calls come after the task that publishes.
         last = [row.n for row in rows if row.policy.is_finally or (has_driver and row.name == PUBLISH_TASK_NAME)]
-        return cls(tasks, edges, last)
+        graph = cls(tasks, edges, last)
+        graph.numbers = {row.name: row.n for row in rows}
+        return graph
 
     def list_upstream(self, task: int) -> list[UpstreamTask]:
         """Return the tasks whose outputs a task gets. The outputs of later ones replace those of earlier ones."""

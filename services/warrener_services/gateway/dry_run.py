@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from pydantic import ValidationError
 
 from warrener.api.runs import DryRunAction, DryRunTaskView
-from warrener.core.errors import ConflictError, InvalidWorkflowError, TaskFailedError
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
@@ -39,12 +39,11 @@ from warrener.events.cache_keys import (
     compute_cache_key,
     compute_task_id,
     needs_input_digests,
-    render_cached_spec,
+    without_defer_token,
 )
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
 from warrener.files.manifest import matches_glob
-from warrener.messages.files import InputDigests, InputQuery, Layer, parse_task_files
-from warrener.messages.run_files import MAX_DRY_RUN_TASKS
+from warrener.messages.files import MAX_LAYERS, InputDigests, InputQuery, Layer, parse_task_files
 from warrener.scheduling.joins import (
     ON_EACH,
     DependencyVerdict,
@@ -77,6 +76,7 @@ from warrener.workflows.planning.unresolved_spec import (
     build_item_spec,
     evaluate_switch,
     evaluate_when,
+    resolve_spec,
 )
 from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.sources import may_create_any_file
@@ -91,7 +91,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _ANY_FILE = "*"
-_MAX_LOOKUPS_PER_READ = 200
+_MAX_LOOKUPS_PER_READ, _ITEMS_PER_TURN = 200, 10
 _TARGET_DIGEST = re.compile(r"-[0-9a-f]{8}$")
 """The part of a generated target name that changes with the batch options, which do not affect environments."""
 _NO_WORKER_REASON = "no job worker responded, and only a worker can read its files; see `warrener workers`"
@@ -226,9 +226,6 @@ async def predict_tasks(
         definition: The run's workflow.
         plan: The run's plan, with task classes and targets applied.
         run: The run, which is not stored.
-
-    Raises:
-        ConflictError: If the run has more than `MAX_DRY_RUN_TASKS` tasks and items.
     """
     dry_run = _DryRun(gateway, run, SiteFileClient(gateway, run.project, run.env_id))
     await _RunPredictor(dry_run, definition, plan).predict()
@@ -326,11 +323,13 @@ class _RunPredictor:
             self._upstream.layers.append(self._dry_run.files.pack(layers))
         return self._upstream
 
-    def _list_layers(self, task: TaskPlan, index: int | None, reads: Sequence[str]) -> list[Layer] | _Prediction:
-        """Return the layers of a task or item, or an upstream one that may write what it reads and is not cached."""
+    def _list_layers(self, task: TaskPlan, index: int | None, reads: Sequence[str] | None) -> list[Layer] | _Prediction:
+        """Return the layers of a task or item, or an uncached upstream one that may write `reads`, or anything."""
         upstream = self._get_upstream(task)
-        if (key := tuple(reads)) not in upstream.writers:
-            upstream.writers[key] = self._writers.find(reads, upstream.whole)
+        if (key := (_ANY_FILE,) if reads is None else tuple(reads)) not in upstream.writers:
+            upstream.writers[key] = self._writers.find(key, upstream.whole)
+        if reads is None and upstream.writers[key]:
+            return upstream.writers[key][0]
         layers, writers = [*upstream.layers[0]], [*upstream.writers[key]]
         needed = {} if index is None else self._graph.list_upstream_items(task.n, index, self._get_needs)
         uncached, outputs = list[_Prediction](), OutputIndex()
@@ -339,6 +338,8 @@ class _RunPredictor:
             uncached += (item for item in items if item.entry is None)
             own = [item.layer._replace(is_direct=is_direct) for item in items if item.layer]
             layers += (*self._dry_run.files.pack(own), *following)
+        if reads is None:
+            return uncached[0] if uncached else layers
         for position, item in enumerate(uncached):
             outputs.add(position, item.writes)
         writers += (uncached[position] for name in reads if uncached for position in outputs.find(name))
@@ -378,10 +379,6 @@ class _RunPredictor:
         ]
 
     def _add(self, prediction: _Prediction) -> _Prediction:
-        if len(self._dry_run.listed) >= MAX_DRY_RUN_TASKS:
-            raise ConflictError(
-                f"the workflow would be accepted, but a dry run can cover at most {MAX_DRY_RUN_TASKS:,} tasks and items"
-            )
         self._dry_run.listed.append(prediction)
         return prediction
 
@@ -538,7 +535,8 @@ class _RunPredictor:
         self, task: TaskPlan, name: str, spec: Mapping[str, Any], index: int | None = None
     ) -> _Prediction:
         """Predict a task that is not a map, or the item with the given index."""
-        await asyncio.sleep(0)  # A large map must not keep the gateway from serving other requests.
+        if not (index or 0) % _ITEMS_PER_TURN:
+            await asyncio.sleep(0)  # A large map must not keep the gateway from serving other requests.
         needed = self._list_needed(task, index)
         edges = [(item, link.get_condition(is_first=not n)) for link, items in needed for n, item in enumerate(items)]
         results, pending = self._get_results(spec, {link.task: of[0] for link, of in needed if link.is_followed and of})
@@ -612,9 +610,12 @@ class _RunPredictor:
         found: list[Layer] | _Prediction = body if isinstance(body, _Prediction) else []
         if not isinstance(body, _Prediction) and needs_input_digests(spec, body):
             is_function_call = task.policy.is_call and "function" in body  # It gets only the files that it names.
-            found = self._list_layers(
-                task, index, [_ANY_FILE] if is_function_call else _list_read_paths(task.kind, body)
-            )
+            # Finding out what it reads takes long, and matters only if something upstream may write files.
+            found = self._list_layers(task, index, None)
+            if isinstance(found, _Prediction):
+                found = self._list_layers(
+                    task, index, [_ANY_FILE] if is_function_call else _list_read_paths(task.kind, body)
+                )
         if isinstance(found, _Prediction) or blockers:
             task_id = compute_task_id(spec, dry_run.root, self._callers)
             blocker = min([found, *blockers] if isinstance(found, _Prediction) else blockers, key=_is_uncertain)
@@ -630,7 +631,7 @@ class _RunPredictor:
 
     async def _look_up(self, lookups: Sequence[_Lookup], queue: str) -> None:
         """Fill in the predictions for some cached tasks of one queue."""
-        dry_run, read = self._dry_run, self._dry_run.gateway.read
+        dry_run, read, no_files = self._dry_run, self._dry_run.gateway.read, InputDigests(n=0)
         queries = [
             InputQuery(n=n, job=one.body, layers=one.layers, is_fast=one.spec["data"]["cache"]["inputs"] == "fast")
             for n, one in enumerate(lookups)
@@ -645,8 +646,17 @@ class _RunPredictor:
             answers = {query.n: InputDigests(n=query.n, problem=_NO_WORKER_REASON) for query in queries}
 
         def predict(start: int, tx: Transaction) -> None:
-            for n, lookup in enumerate(lookups[start : start + _MAX_LOOKUPS_PER_READ], start):
-                found, own = self._predict_lookup(tx, lookup, answers.get(n) or InputDigests(n=n)), lookup.prediction
+            batch = [*enumerate(lookups[start : start + _MAX_LOOKUPS_PER_READ], start)]
+            keys = [self._compute_key(lookup, answers.setdefault(n, no_files)) for n, lookup in batch]
+            entries = tx.events.results.get(key.digest for key in keys if isinstance(key, CacheKey))
+            for (n, lookup), key in zip(batch, keys, strict=True):
+                own = lookup.prediction
+                if isinstance(key, _Prediction):
+                    found = key
+                elif (first := dry_run.computed.get(key.digest, own)) is not own:
+                    found = _predict_dependent(own.name, first)
+                elif (found := self._check_entry(tx, lookup, key, entries.get(key.digest), answers[n])).action == "run":
+                    dry_run.computed[key.digest] = own
                 own.action, own.reason, own.depends_on = found.action, found.reason, found.depends_on
                 own.state, own.output, own.entry = found.state, found.output, found.entry
                 if own.entry is not None and (manifest := parse_task_files(own.entry.files).outputs):
@@ -656,14 +666,20 @@ class _RunPredictor:
             await read(partial(predict, start))
         if hits := [(lookup, layer) for lookup in lookups if (layer := lookup.prediction.layer)]:
             dry_run.near = await read(lambda tx: _load_holder(tx, hits[0][0].prediction.entry)) or dry_run.near
-        if temporary := {layer: lookup for lookup, layer in hits if lookup.body.get("temporary")}:
-            with suppress(NoWorkerError):
-                layers = dry_run.files.pack([*temporary])
-                deleted = {*(await dry_run.files.request(dry_run.near, queue, action="deleted", layers=layers)).tasks}
-                for layer, lookup in temporary.items():
-                    lookup.prediction.missing = lookup.body["temporary"] if layer.task in deleted else ()
+        await self._find_deleted({layer: lookup for lookup, layer in hits if lookup.body.get("temporary")}, queue)
 
-    def _predict_lookup(self, tx: Transaction, lookup: _Lookup, inputs: InputDigests) -> _Prediction:
+    async def _find_deleted(self, hits: Mapping[Layer, _Lookup], queue: str) -> None:
+        """Set `missing` for those of some hits whose temporary outputs were deleted."""
+        files, layers = self._dry_run.files, [*hits]
+        with suppress(NoWorkerError):
+            for page in (layers[start : start + MAX_LAYERS] for start in range(0, len(layers), MAX_LAYERS)):
+                deleted = {
+                    *(await files.request(self._dry_run.near, queue, action="deleted", layers=files.pack(page))).tasks
+                }
+                for lookup in (hits[layer] for layer in page if layer.task in deleted):
+                    lookup.prediction.missing = lookup.body["temporary"]
+
+    def _compute_key(self, lookup: _Lookup, inputs: InputDigests) -> CacheKey | _Prediction:
         dry_run, name = self._dry_run, lookup.prediction.name
         if inputs.missing:
             return _Prediction(name, "unknown", "the outputs of an upstream task are no longer stored")
@@ -673,18 +689,12 @@ class _RunPredictor:
                 _predict_failure(name, inputs.problem) if is_certain else _Prediction(name, "unknown", inputs.problem)
             )
         try:
-            key = compute_cache_key(
+            return compute_cache_key(
                 lookup.spec, lookup.body, lookup.results, dry_run.root, callers=self._callers, upstream=lookup.tickets,
                 input_digest=inputs.digest, input_parts=inputs.parts, eval_budget=TemplateCostBudget(),
             )  # fmt: skip
         except TaskFailedError as error:
             return _predict_failure(name, error)
-        if (first := dry_run.computed.get(key.digest, lookup.prediction)) is not lookup.prediction:
-            return _predict_dependent(name, first)
-        prediction = self._read_entry(tx, name, key, lookup.spec["data"]["cache"], inputs.project_outputs)
-        if prediction.action == "run":
-            dry_run.computed[key.digest] = lookup.prediction
-        return prediction
 
     def _may_files_appear(self, task: TaskPlan) -> bool:
         """Return whether a file that no task declares may appear between now and the start of a task."""
@@ -700,10 +710,10 @@ class _RunPredictor:
             if other is task or other.n in upstream
         )
 
-    def _read_entry(
-        self, tx: Transaction, name: str, key: CacheKey, cache: Mapping[str, Json], project_outputs: str | None
+    def _check_entry(
+        self, tx: Transaction, lookup: _Lookup, key: CacheKey, entry: ResultCacheEntryRow | None, inputs: InputDigests
     ) -> _Prediction:
-        entry = tx.events.results.get_one(key.digest)
+        name, cache = lookup.prediction.name, lookup.spec["data"]["cache"]
         if entry is not None and entry.output is None:
             leader = tx.tasks.load([TaskRef(entry.run, entry.n)]).get(TaskRef(entry.run, entry.n))
             if leader is not None and leader.state not in FINAL_TASK_STATES:
@@ -723,7 +733,7 @@ class _RunPredictor:
             key.parts,
             ttl=ttl,
             now=self._dry_run.gateway.clock.now(),
-            project_outputs=project_outputs,
+            project_outputs=inputs.project_outputs,
         )
         if entry is None or reason is not None:
             return _Prediction(name, "run", reason or "")
@@ -812,9 +822,9 @@ def _render(
     if "run_status" in spec:
         return _Prediction("the outcome of the run", "unknown")
     # An item always gets the result of the item that it follows, even if no template uses it.
-    text = json.dumps([spec["template"], spec.get("data", {}).get("cache")])
+    text = json.dumps([spec["template"], spec.get("data", {}).get("cache")]) if pending else ""
     used = (item for need, item in pending.items() if need in spec["task_numbers"] or _mentions_task(text, need))
-    return next(used, None) or render_cached_spec(spec, results, TemplateCostBudget())
+    return next(used, None) or resolve_spec(without_defer_token(spec), results, eval_budget=TemplateCostBudget())
 
 
 def _mentions_task(text: str, name: str) -> bool:

@@ -230,6 +230,12 @@ _SELECT_NEXT_DUE = select(
     select(func.min(inbox_items.c.id)).scalar_subquery(),
     *(select(func.min(table.c.due_at)).where(table.c.due_at.is_not(None)).scalar_subquery() for table in _TIMED_TABLES),
 )
+_SELECT_LATEST_RESULT = (
+    select(results)
+    .where(results.c.task_id == bindparam("task_id"), results.c.output.is_not(None))
+    .order_by(results.c.used_at.desc(), results.c.key)
+    .limit(1)
+)
 _SELECT_WAKEUPS = select(wakeups)
 _RESTART_REQUESTED = exists().where(
     run_commands.c.shard == runs.c.shard,
@@ -292,8 +298,12 @@ class EventQueries(BaseQueries):
 
     def get_latest_result(self, task_id: str) -> ResultCacheEntryRow | None:
         """Return the cache entry that a task has computed or used most recently, in any run."""
-        query = select(results).where(results.c.task_id == task_id, results.c.output.is_not(None))
-        return self._fetch_first(ResultCacheEntryRow, query.order_by(results.c.used_at.desc(), results.c.key))
+        return next(iter(self.results.read(_SELECT_LATEST_RESULT, {"task_id": task_id})), None)
+
+    def mark_results_used(self, run: RunId, uses: Sequence[Sequence[str]], now: datetime) -> None:
+        """Make a run the holder of some computed results. Each use has a key, a ticket and a `task_id`."""
+        statement, bound = _build_mark_used(self._dialect)
+        self._connection.execute(statement, {"holder": run, "now": now, **bound.bind(uses)})
 
     def list_lineage_links(
         self, offsets: Collection[int], limit: int, *, is_upstream: bool
@@ -447,6 +457,16 @@ def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter
     last = last.where(inner.c.partition.between(bound.table.c.partition, bound.table.c.partition))
     last = last.order_by(inner.c.partition.desc(), inner.c.offset.desc()).limit(1).correlate(bound.table)
     return select(versions).where(versions.c.offset.in_(select(last.scalar_subquery()).select_from(bound.table))), bound
+
+
+@lru_cache
+def _build_mark_used(dialect: str) -> tuple[Executable, SqlRowListParameter]:
+    bound = SqlRowListParameter(dialect, {"key": Text(), "ticket": Text(), "task_id": Text()})
+    use, now = bound.table.c, bindparam("now", type_=results.c.used_at.type)
+    is_used = results.c.key == use["key"], results.c.ticket == use.ticket, results.c.output.is_not(None)
+    return update(results).where(*is_used).values(
+        task_id=use.task_id, used_at=now, holder_run=bindparam("holder")
+    ), bound
 
 
 @lru_cache

@@ -32,7 +32,8 @@ class EventProcessorInboxType(StrEnum):
     STOP = "stop"  # A task was cancelled, and its external job must be stopped.
     TASK_ENDED = "task_ended"  # A task has ended or is restarting.
     RESULT_COMPUTED = "result_computed"  # A task has computed a result that other tasks are waiting for.
-    RESULT_USED = "result_used"  # A task has succeeded with a cached result.
+    RESULTS_USED = "results_used"  # Tasks of a run have succeeded with cached results.
+    RESULT_RECREATED = "result_recreated"  # The files of a cached result were created again.
     RELEASED = "released"  # A task is no longer the leader for its cache key.
     PROMISE = "promise"  # A task will produce datasets.
     PRODUCED = "produced"  # A task has produced datasets.

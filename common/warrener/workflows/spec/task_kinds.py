@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import timedelta
+from functools import lru_cache
 from typing import Annotated, Any, Final, Literal, Self
 
 from pydantic import (
@@ -288,6 +289,7 @@ def _validate_declared_path(value: str, info: ValidationInfo) -> str:
     return value if _is_unrendered(info, value) else check_declared_path(value, is_input=is_input)
 
 
+@lru_cache(maxsize=256)  # Rendering checks each path, and validating the result checks it again.
 def check_declared_path(value: str, *, is_input: bool) -> str:
     """Return a rendered input or output of a job normalized. Raise `ValueError` if it is not a valid path."""
     if not is_input or "\n" in value:
@@ -340,7 +342,9 @@ def _validate_declared_files(value: Any, info: ValidationInfo) -> tuple[str, ...
         groups = _NAMED_PATHS_ADAPTER.validate_python(value, context=context)
         paths = tuple(path for group in groups.values() for path in group)
     elif isinstance(value, (str, list, tuple)):
-        paths = _PATH_GROUP_ADAPTER.validate_python(value, context=context)
+        paths = (_PATH_GROUP_ADAPTER if isinstance(value, str) else _PATHS_ADAPTER).validate_python(
+            value, context=context
+        )
     else:
         message = f"expected a path, a list of paths, or a mapping of names to paths, got {describe_value(value)}"
         raise ValueError(message)  # noqa: TRY004 - pydantic reports only ValueError

@@ -18,6 +18,7 @@ import structlog
 
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.core.errors import UnavailableError, describe_error
+from warrener.core.ids import RunId
 from warrener.core.task_states import DeferredWaitType
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.events import (
@@ -36,7 +37,7 @@ from warrener.events.journal import (
     delete_expired_results,
     open_journal,
 )
-from warrener.events.result_cache import ResultUse, finish_leader, record_uses, release_leader
+from warrener.events.result_cache import ResultUse, finish_leader, record_uses, release_leader, replace_result_files
 from warrener.events.target_circuits import close_circuit, grant_probe, record_failure
 from warrener.events.topics import EVENT_WAIT_TYPES
 from warrener.events.wait_conditions import (
@@ -77,7 +78,6 @@ class EventInboxHandler:
         names += [item.subject for item in items if item.type == EventProcessorInboxType.WAIT]
         self._waits = WaitChangeSet(journal, journal.rows.waits.get(names).values())
         self._started: set[str] = set()
-        self._uses: list[ResultUse] = []
         self._expected_partitions: dict[str, list[TaskWaitTopicRow]] = {}
         self._announcements: dict[str, list[DatasetAnnouncement]] = defaultdict(list)
 
@@ -91,7 +91,6 @@ class EventInboxHandler:
             if journal.is_over_budget:
                 break
         self._flush_announcements()
-        record_uses(journal, self._uses)
         old = {*rows.interests.list_where_in("wait", self._expected_partitions)}
         new = {interest for interests in self._expected_partitions.values() for interest in interests}
         rows.interests.delete(old - new)
@@ -115,7 +114,11 @@ class EventInboxHandler:
                 self._end_task_waits(
                     subject, **(json.loads(item.body) if item.type == EventProcessorInboxType.RESULT_COMPUTED else {})
                 )
-            case EventProcessorInboxType.RELEASED | EventProcessorInboxType.RESULT_USED:
+            case (
+                EventProcessorInboxType.RELEASED
+                | EventProcessorInboxType.RESULTS_USED
+                | EventProcessorInboxType.RESULT_RECREATED
+            ):
                 self._update_cache_entry(item)
             case EventProcessorInboxType.PROMISE:
                 self._expected_partitions[subject] = [
@@ -137,8 +140,11 @@ class EventInboxHandler:
                 grant_probe(journal, journal.rows.circuits.get_one(subject), int(item.body))
 
     def _update_cache_entry(self, item: EventProcessorInboxRow) -> None:
-        if item.type == EventProcessorInboxType.RESULT_USED:
-            self._uses.append(ResultUse(*json.loads(item.body)))
+        if item.type == EventProcessorInboxType.RESULTS_USED:
+            project, uses = json.loads(item.body)
+            record_uses(self._journal, RunId(item.subject), project, [*map(ResultUse._make, uses)])
+        elif item.type == EventProcessorInboxType.RESULT_RECREATED:
+            replace_result_files(self._journal, RunId(item.subject), *json.loads(item.body))
         elif (wait := self._waits.current.get(f"{item.subject}/{DeferredWaitType.CACHE}")) is not None:
             self._waits.current[wait.name] = release_leader(self._journal, wait)
 

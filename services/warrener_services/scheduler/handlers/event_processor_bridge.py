@@ -231,7 +231,12 @@ def notify_event_processor(tick: Tick) -> bool:
         tick.add_inbox_item(EventProcessorInboxType.RUNS, "", dump_json([(CACHE_TOPIC, key) for key in sorted(keys)]))
     if tick.outbox.subscription_events:
         _save_subscription_events(tick, tick.outbox.subscription_events)
-    is_urgent = any(item.type not in _NON_URGENT_ITEM_TYPES for item in tick.changes.events.inbox_items)
+    types = {item.type for item in tick.changes.events.inbox_items}.difference(_NON_URGENT_ITEM_TYPES)
+    finished = [row for row in tick.tasks.finished if row.policy.uses_events]
+    if finished and all(row.state is TaskState.SUCCEEDED and tick.state.maps.has_backlog(row) for row in finished):
+        is_urgent = bool(types - {EventProcessorInboxType.RESULT_COMPUTED, EventProcessorInboxType.TASK_ENDED})
+    else:
+        is_urgent = bool(types or finished)
     if is_urgent and not tick.state.owns(EVENT_PROCESSOR_SHARD):
         tick.outbox.send_hint("wake", SchedulerWakeupMessage(shards=[EVENT_PROCESSOR_SHARD], event_processor=True))
     is_signalled, tick.state.events.is_signalled = tick.state.events.is_signalled, False

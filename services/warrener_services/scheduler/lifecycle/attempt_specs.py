@@ -40,6 +40,7 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.plan import get_spec_size_error
 from warrener.workflows.planning.target_settings import reduce_resources
 from warrener.workflows.planning.unresolved_spec import (
+    TaskResults,
     apply_memory_growth,
     get_memory_bytes,
     parse_unresolved_spec,
@@ -50,6 +51,8 @@ from warrener.workflows.planning.unresolved_spec import (
 from warrener_services.scheduler.tick.tick import Tick
 
 _LOCAL_JOB_QUEUE = get_job_queue(None)
+_MAX_RENDERED_SPECS, _MAX_RENDERED_CHARS = 10_000, 8_000
+"""The number and the size of the specs that `render_once` keeps. Any others are rendered each time."""
 
 
 def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Json] | None = None) -> str:
@@ -64,17 +67,40 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Js
     results = tick.get_upstream_results(row.run, unresolved_spec)
     retry = row.policy.retries
     overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
-    return serialize_spec(
-        row,
-        resolve_spec(
-            unresolved_spec,
-            results,
-            attempt=attempt,
-            param_overrides=overrides,
-            granted=granted,
-            eval_budget=tick.cost.new_evaluation_budget(),
-        ),
+    return render_once(tick, row, unresolved_spec, results, attempt=attempt, param_overrides=overrides, granted=granted)
+
+
+def render_once(
+    tick: Tick,
+    row: TaskRow,
+    unresolved_spec: Mapping[str, Json],
+    results: TaskResults,
+    *,
+    attempt: int = 1,
+    param_overrides: Mapping[str, Json] | None = None,
+    granted: Mapping[str, Json] | None = None,
+) -> str:
+    """Return the result of `resolve_spec` as JSON. A cache lookup and the dispatch after it share one rendering.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
+    """
+    rendered, token = tick.state.runs.rendered_specs, unresolved_spec["known"].get("defer_token", "")
+    source = row.spec, repr((row.wait_state.awaited, token, results, attempt, param_overrides or {}, granted))
+    if (known := rendered.get(row.ref)) is not None and known[0] == source:
+        return known[1]
+    body = resolve_spec(
+        unresolved_spec,
+        results,
+        attempt=attempt,
+        eval_budget=tick.cost.new_evaluation_budget(),
+        param_overrides=param_overrides or {},
+        granted=granted,
     )
+    spec = serialize_spec(row, body)
+    if len(rendered) < _MAX_RENDERED_SPECS and sum(map(len, (*source, spec))) <= _MAX_RENDERED_CHARS:
+        rendered[row.ref] = source, spec
+    return spec
 
 
 def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
@@ -96,7 +122,9 @@ def has_attempt_spec(tick: Tick, row: TaskRow) -> bool:
 
 def _get_local_capacity(tick: Tick, row: TaskRow) -> Mapping[str, int]:
     """Return the resources of the user's own machine, if a task is a job that runs there."""
-    if row.task_queue != _LOCAL_JOB_QUEUE:
+    if row.task_queue != _LOCAL_JOB_QUEUE or not (
+        row.policy.auto_memory or "resources" in row.spec or "target_settings" in row.spec
+    ):
         return {}
     if tick.state.local_capacity is None:
         tick.state.local_capacity = dict(tick.tx.targets.get_default().get("local_capacity", {}))

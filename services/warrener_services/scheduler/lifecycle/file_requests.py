@@ -27,10 +27,8 @@ from warrener.core.task_kinds import INPUTS_SUFFIX, MERGE_SUFFIX, RECREATE_SUFFI
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.result_cache import ResultUse
-from warrener.events.topics import format_task_key
 from warrener.files.manifest import NO_TASK
-from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, MAX_QUERIES, InputDigests, parse_task_files
+from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, MAX_QUERIES, InputDigests, Layer, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
@@ -84,19 +82,25 @@ def _update_cache_entry(tick: Tick, row: TaskRow) -> None:
     """Tell the event processor which files a succeeded task's cache entry now has."""
     state = row.wait_state
     if state.cache_key and (ticket := state.cache_hit.ticket if state.cache_hit else state.leader_ticket):
-        use = ResultUse(row.run, row.project, state.cache_key, ticket, row.files)
-        tick.add_inbox_item(EventProcessorInboxType.RESULT_USED, format_task_key(row.ref), dump_json(use))
+        tick.add_inbox_item(
+            EventProcessorInboxType.RESULT_RECREATED, row.run, dump_json([state.cache_key, ticket, row.files])
+        )
 
 
 def check_upstream_files(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task can get the files of its upstream tasks. If not, make it wait for them, or fail it."""
+    return _provide_layers(tick, row) is not None
+
+
+def _provide_layers(tick: Tick, row: TaskRow) -> list[Layer] | None:
     if not reads_upstream_files(row):
-        return True
+        return []
     try:
         if row.wait_state.missing is not None and not _provide_missing(tick, row, row.wait_state.missing):
-            return False
-        if not (merges := list_layers(tick, row)[1]):
-            return True
+            return None
+        layers, merges = list_layers(tick, row)
+        if not merges:
+            return layers
         if can_add_helpers(tick, row.run):
             helpers = [_start_merge(tick, row, merge) for merge in merges]
             _wait_for(tick, row, helpers[-1], f"the list of the outputs of {merges[-1].owner.name}")
@@ -104,7 +108,7 @@ def check_upstream_files(tick: Tick, row: TaskRow) -> bool:
             _postpone(tick, row, None)
     except TaskFailedError as error:
         tick.transition(row, TaskTransition.FAIL, cause=error.cause, message=str(error))
-    return False
+    return None
 
 
 def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
@@ -171,10 +175,12 @@ def request_input_digests(
 
     `earlier` is the same job in the run that this one continues. What that has written itself is not a change.
     """
+    if (layers := _provide_layers(tick, row)) is None:
+        return
     if not can_add_helpers(tick, row.run):
         _postpone(tick, row, None)
         return
-    fields = {"n": row.n, "job": job, "layers": list_layers(tick, row)[0], "is_fast": is_fast}
+    fields = {"n": row.n, "job": job, "layers": layers, "is_fast": is_fast}
     if earlier is not None and earlier.finished_at is not None and row.kind == TaskKind.JOB:
         fields |= {
             "recorded": parse_task_files(earlier.files),
@@ -208,8 +214,8 @@ def send_input_queries(tick: Tick) -> None:
                 batch.append(pending.pop())
             # The first task that uses files decides the run's site, so this one must go where the jobs can.
             spec = ({"code": code} if code else {}) | ({"resources": {"gpus": gpus}} if gpus else {})
-            spec[FILES_FIELD] = {"queries": json.loads(f"[{','.join(query for _, query in batch)}]")}
-            helper = add_file_helper(tick, batch[0][0], INPUTS_SUFFIX, spec)
+            helper = add_file_helper(tick, batch[0][0], INPUTS_SUFFIX, spec | {FILES_FIELD: {"queries": []}})
+            helper.spec = helper.spec.removesuffix("]}}") + ",".join(query for _, query in batch) + "]}}"
             tick.update_wait_state(helper, waiters=tuple(row.n for row, _ in batch))
             for row, _ in batch:
                 tick.update_wait_state(row, awaited_helper=helper.n)

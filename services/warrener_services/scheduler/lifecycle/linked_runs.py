@@ -26,17 +26,17 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
+from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key_change, without_defer_token
 from warrener.events.result_cache import CHANGED_OUTPUTS_REASON
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import hides_shared_files
 from warrener.workflows.planning.default_cache import is_incoming_stage
-from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec, resolve_spec
 from warrener.workflows.spec.data_fields import find_attempt_variable
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
-from warrener_services.scheduler.lifecycle.file_requests import check_upstream_files, request_input_digests
+from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task, load_tasks
 from warrener_services.scheduler.lifecycle.history import get_driver_state
 from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
@@ -65,7 +65,7 @@ def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
     if not reason:
         if row.wait_state.input_digest is not None or not parse_task_files(earlier.files).input_digest:
             succeed_from_cache(tick, row, _build_hit(earlier))
-        elif check_upstream_files(tick, row):
+        else:
             request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
         return False
     tick.tasks.mark_dirty(row)
@@ -161,7 +161,11 @@ def _build_hit(earlier: TaskRow) -> CacheHit:
 def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:
     if not (spec := parse_unresolved_spec(row)):
         return row.parse_spec()
-    return render_cached_spec(spec, tick.get_upstream_results(row.run, spec), tick.cost.new_evaluation_budget())
+    return resolve_spec(
+        without_defer_token(spec),
+        tick.get_upstream_results(row.run, spec),
+        eval_budget=tick.cost.new_evaluation_budget(),
+    )
 
 
 def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | None = None) -> CacheKey:

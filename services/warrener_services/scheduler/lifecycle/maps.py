@@ -78,6 +78,8 @@ _COST_PER_BYTE = 50
 """The evaluation cost of writing one byte of a spec. One unit of cost is the time to scan one character."""
 _BUILD_STEPS, _COST_PER_BUILD_STEP = 500, 5_000
 """The number of steps of `build_items` between two checks of the tick's budgets, and the evaluation cost of each."""
+_LOOKUP_WINDOW = 200
+"""When only this many items of a throttled, cached map are unfinished, as many more are looked up together."""
 _CANCEL_BATCH_SIZE = 2_000
 _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
 
@@ -331,6 +333,8 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     if not active_map.row.size:
         _advance_list(tick, active_map, template, run)
         return
+    if active_map.row.ended < active_map.row.created == active_map.row.size and not active_map.policy.fail_fast:
+        return
     is_linked = any(link.is_map for link in list_links(template.unresolved_spec["for_each"]))
     have_all = is_linked and _start_linked_items(tick, active_map, template, run)
     if have_all or is_exhausted(active_map.row, active_map.policy):
@@ -369,11 +373,11 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     """Start as many more items of a map as its own limits and the `max_parallel` of its run and groups allow."""
     row = active_map.row
     is_short = is_ready_queue_short(tick.state, active_map.last_item or template.task)
-    # Items beyond the throttle's capacity would only wait, and each would need a task row.
-    number = min(
-        count_startable_items(row, active_map.policy, is_queue_short=is_short),
-        tick.throttles.get_capacity(template.task),
-    )
+    # Items beyond the throttle's capacity would only wait, and each would need a task row. A cache hit needs none.
+    capacity = tick.throttles.get_capacity(template.task)
+    if template.is_cached and row.created - row.ended <= _LOOKUP_WINDOW:
+        capacity = max(capacity, _LOOKUP_WINDOW)
+    number = min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity)
     started = 0
     while started < number and (items := _list_next_items(tick, active_map, 1)):
         # Check the budget for every item, because an item may be a whole sub-workflow.
@@ -385,7 +389,7 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     if started:
         _add_to_run_counts(tick, run, row, started)
         if template.followers:
-            tick.state.maps.mark_all_pending(run.id)
+            tick.state.maps.mark_all_pending(run.id, other_than=row.ref)
 
 
 def _add_to_run_counts(tick: Tick, run: RunRow, row: MapTaskRow, started: int) -> None:
@@ -437,7 +441,11 @@ def _start_linked_item(
 ) -> None:  # fmt: skip
     """Create the task for an item with edges from upstream items, each with whether it is its link's first."""
     row = _build_item_row(active_map, template, item)
-    numbers = {link.task: upstream.n for link, is_first, upstream in upstream_items if link.is_followed and is_first}
+    numbers = {
+        link.task: upstream.n
+        for link, is_first, upstream in upstream_items
+        if link.is_followed and is_first and template.may_read(link.task)
+    }
     _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
     row.unmet_needs = len(upstream_items)
     active_map.row.created += 1

@@ -6,24 +6,57 @@ one of all tasks with that key compute it, and tells the others when to look aga
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import DeferredWaitType, TaskTransition
 from warrener.core.timezones import SECOND
-from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
+from warrener.events.cache_keys import CacheKey
 from warrener.events.result_cache import ResultUse, find_stale_reason
 from warrener.events.topics import compute_short_digest, format_task_key
 from warrener.events.wait_conditions import CacheCondition
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CacheHit
-from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.lifecycle.waits import compute_task_key, is_forced, list_run_ancestry, start_wait
+from warrener_services.scheduler.tick.tasks import CacheLookup
 from warrener_services.scheduler.tick.tick import Tick
+
+_LOOKUPS_PER_QUERY = 25
+
+
+def iter_with_lookups(tick: Tick, rows: Sequence[TaskRow]) -> Iterator[TaskRow]:
+    """Yield tasks that are about to start. The cache entries of those whose inputs are known are read in batches."""
+    lookups = tick.tasks.lookups
+    for start in range(0, len(rows), _LOOKUPS_PER_QUERY):
+        batch, keys = rows[start : start + _LOOKUPS_PER_QUERY], dict[TaskRow, tuple[dict[str, Json], CacheKey]]()
+        for row in batch:
+            if row.wait_state.input_digest and not tick.cost.is_over_budget and tick.cpu.allows(row):
+                with tick.cpu.step(row), suppress(TaskFailedError):  # `check_cache` reports it.
+                    if (spec := _parse_cached_spec(row)) and (found := compute_task_key(tick, row, spec))[1]:
+                        keys[row] = found[0], found[1]
+        entries = tick.tx.events.results.get(key.digest for _, key in keys.values())
+        lookups |= {(row.ref, row.spec): (body, key, entries.get(key.digest)) for row, (body, key) in keys.items()}
+        yield from batch
+        lookups.clear()
+
+
+def _parse_cached_spec(row: TaskRow) -> dict[str, Json] | None:
+    """Return the unresolved spec of a task that still has to look up its result."""
+    state = row.wait_state
+    if not row.policy.uses_events or state.leader_ticket or state.is_uncacheable or '"cache"' not in row.spec:
+        return None
+    return spec if (spec := parse_unresolved_spec(row)).get("data", {}).get("cache") is not None else None
+
+
+def _look_up(tick: Tick, row: TaskRow, spec: Mapping[str, Json]) -> CacheLookup:
+    body, key = compute_task_key(tick, row, spec)
+    return body, key, None if key is None else tick.tx.events.results.get_one(key.digest)
 
 
 def check_cache(tick: Tick, row: TaskRow) -> bool:
@@ -31,42 +64,32 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
 
     If not, the task has succeeded with that result, is waiting, or has failed because its key cannot be computed.
     """
-    state = row.wait_state
-    if not row.policy.uses_events or state.leader_ticket or state.is_uncacheable:
+    if (unresolved_spec := _parse_cached_spec(row)) is None:
         return True
-    unresolved_spec = parse_unresolved_spec(row) if '"cache"' in row.spec else {}
-    if (cache := unresolved_spec.get("data", {}).get("cache")) is None:
-        return True
+    state, cache = row.wait_state, unresolved_spec["data"]["cache"]
     try:
-        body, key = compute_task_key(tick, row, unresolved_spec)
+        body, key, entry = tick.tasks.lookups.get((row.ref, row.spec)) or _look_up(tick, row, unresolved_spec)
     except TaskFailedError as error:
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return False
     if key is None:
-        request_input_digests(tick, row, body, is_fast=has_fast_inputs(row))
+        request_input_digests(tick, row, body, is_fast=cache["inputs"] == "fast")
         return False
     force = is_forced(tick, row) or "is_forced" in unresolved_spec
     ttl = cache["ttl"] * SECOND if "ttl" in cache else None
-    entry, asked_at = None if force else tick.tx.events.results.get_one(key.digest), state.first_lookup_at or tick.now
+    asked_at = state.first_lookup_at or tick.now
     if (
         entry is not None
+        and not force
         and entry.output is not None
         and not find_stale_reason(entry, ttl, asked_at, state.project_outputs)
     ):
         producer = {"run": entry.run, "n": entry.n, "attempt": entry.attempt}
         message = f"cache hit, computed by {entry.run}/{entry.task}"
         succeed_from_cache(tick, row, CacheHit(entry.output, producer, entry.ticket, message, entry.files))
-        use = ResultUse(
-            row.run,
-            row.project,
-            key.digest,
-            entry.ticket,
-            entry.files,
-            key.task_id,
-            is_new=state.first_lookup_at is None,
-        )
         tick.update_wait_state(row, cache_key=key.digest)
-        tick.add_inbox_item(EventProcessorInboxType.RESULT_USED, format_task_key(row.ref), dump_json(use))
+        use = ResultUse(key.digest, entry.ticket, key.task_id, is_new=state.first_lookup_at is None)
+        tick.tasks.result_uses.setdefault((row.run, row.project), []).append(use)
         return False
     condition = CacheCondition(
         key=key.digest,

@@ -19,6 +19,7 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
+from warrener.core.timezones import MIN_DATETIME
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
     CORRUPT_CONDITION,
@@ -59,12 +60,14 @@ from warrener_services.scheduler.lifecycle.maps import (
     record_item_end,
 )
 from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
-from warrener_services.scheduler.lifecycle.result_cache import check_cache
+from warrener_services.scheduler.lifecycle.result_cache import check_cache, iter_with_lookups
 from warrener_services.scheduler.lifecycle.temporary_outputs import delete_temporary_outputs
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, is_blocked
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
+
+_LOOKUP_INTERVAL = timedelta(seconds=0.5)
 
 
 def propagate_to_successors(tick: Tick) -> None:
@@ -232,7 +235,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         end_history(tick, row)
     commit_state(tick, row)
     if is_helper(row) and row.state in FINAL_TASK_STATES:
-        for waiter in apply_helper_result(tick, row):
+        for waiter in iter_with_lookups(tick, apply_helper_result(tick, row)):
             start_task(tick, waiter)
 
 
@@ -268,17 +271,23 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
     row.join_verdicts = int(seen) or None
     if verdict in (DependencyVerdict.VOID, DependencyVerdict.NOT_PRODUCED, DependencyVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
-    _apply_join_decision(tick, row, decision)
+    # Items end one at a time, and a lookup of its own would cost each of their successors more than a short job does.
+    is_batched = need.attempt > 0 and '"cache"' in row.spec and tick.state.maps.has_backlog(row)
+    _apply_join_decision(tick, row, decision, is_batched=is_batched)
     if decision is None:
         _release_if_unneeded(tick, row)
     elif row.ref in tick.tasks.overdue:
         tick.tasks.overdue[row.ref] = row, need.name
 
 
-def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None) -> None:
+def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None, *, is_batched: bool = False) -> None:
     if decision is JoinDecision.RUN:
         row.unmet_needs, row.cause, row.message = 0, None, None
-        start_task(tick, row)
+        if is_batched:
+            row.due_at = tick.now + _LOOKUP_INTERVAL - (tick.now - MIN_DATETIME) % _LOOKUP_INTERVAL
+            tick.state.schedule_poll(row.due_at)
+        else:
+            start_task(tick, row)
     elif decision is not None:
         tick.transition(row, TaskTransition.SKIP if decision is JoinDecision.SKIP else TaskTransition.UPSTREAM_FAIL)
 
@@ -365,8 +374,8 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
     if (
         check_earlier_result(tick, row)
         and check_delay_and_approval(tick, row)
-        and check_upstream_files(tick, row)
         and (not row.templated or check_cache(tick, row))
+        and check_upstream_files(tick, row)
         and check_helper_environment(tick, row)
     ):
         _enqueue_task(tick, row)

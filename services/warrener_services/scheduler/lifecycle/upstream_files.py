@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
+from itertools import chain
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
@@ -27,7 +28,7 @@ from warrener_services.scheduler.tick.tick import Tick
 MAX_UNMERGED_ITEMS = 32
 """The number of items up to which a map's readers get the manifests of the single items."""
 _PAGE_SIZE = MAX_LAYERS - 1
-_READ_AHEAD = 20
+_READ_AHEAD = 50
 """The items of a map tend to start together, and in order."""
 
 
@@ -71,14 +72,18 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
         index = -1 if items is None else task.n - items.first
         graph = get_dependency_graph(tick, row.run)
         needed = graph.list_upstream_items(task.parent, index, partial(get_item_needs, tick, row.run))
-    layers: list[Layer] = []
+    wanted = {
+        found[0].n: [found[0].first + n for n in needed.get(found[0].n, ()) if n < found[0].created]
+        for found in ancestors.layers
+        if not isinstance(found, Layer)
+    }
+    numbers, layers = [*chain.from_iterable(wanted.values())], list[Layer]()
+    manifests = _load_manifests(tick, row.run, numbers, _READ_AHEAD // max(1, len(numbers)))
     for found in ancestors.layers:
         if isinstance(found, Layer):
             layers.append(found)
-            continue
-        numbers = [found[0].first + n for n in needed.get(found[0].n, ()) if n < found[0].created]
-        manifests = _load_manifests(tick, row.run, numbers, _READ_AHEAD // max(1, len(numbers)))
-        layers += (Layer(n, manifests[n], found[1]) for n in numbers if n in manifests)
+        else:
+            layers += (Layer(n, manifests[n], found[1]) for n in wanted[found[0].n] if n in manifests)
     merges = ancestors.merges
     if len(layers) > _PAGE_SIZE:
         merged = row.wait_state.merged_inputs or MergedManifest()
@@ -96,10 +101,8 @@ def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
     graph = get_dependency_graph(tick, ref.run)
     upstream = graph.list_upstream(ref.n)
     numbers = [task.n for task in upstream]
-    maps, manifests = (
-        _load_maps(tick, ref.run, graph.maps.intersection(numbers)),
-        _load_manifests(tick, ref.run, numbers),
-    )
+    maps = _load_maps(tick, ref.run, graph.maps.intersection(numbers))
+    manifests = _load_manifests(tick, ref.run, [n for n in numbers if n not in maps])
     found = _Ancestors([], [])
     for n, is_whole, is_direct in upstream:
         if n not in maps:
@@ -131,11 +134,7 @@ def _add_whole_map(tick: Tick, found: _Ancestors, task: TaskRow, items: MapTaskR
 
 def _load_maps(tick: Tick, run: RunId, numbers: Iterable[int]) -> dict[int, MapTaskRow]:
     """Return the rows of those of some tasks that are maps with items."""
-    refs = [TaskRef(run, n) for n in numbers]
-    rows = {ref: active.row if (active := tick.state.maps.get(ref)) else tick.maps.get_changed(ref) for ref in refs}
-    if unknown := [ref for ref, row in rows.items() if row is None]:
-        rows |= tick.tx.maps.load(unknown)
-    return {ref.n: row for ref, row in rows.items() if row is not None and row.size}
+    return {n: row for n in numbers if (row := tick.maps.get_row(TaskRef(run, n))) is not None}
 
 
 def _load_manifests(tick: Tick, run: RunId, numbers: Collection[int], read_ahead: int = 0) -> Mapping[int, str]:

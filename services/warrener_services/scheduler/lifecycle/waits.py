@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -20,7 +21,7 @@ from warrener.events.cache_keys import (
     CacheKey,
     compute_cache_key,
     needs_input_digests,
-    render_cached_spec,
+    without_defer_token,
 )
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.events.wait_conditions import Condition, dump_conditions
@@ -30,6 +31,8 @@ from warrener.workflows.planning.unresolved_spec import (
     build_context,
 )
 from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
+from warrener_services.scheduler.lifecycle.attempt_specs import render_once
+from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_DEFER_TOKENS = 20
@@ -187,7 +190,7 @@ def compute_task_key(
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     results, state = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state
-    body = render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget())
+    body = json.loads(render_once(tick, row, without_defer_token(unresolved_spec), results))
     if state.input_digest is None and needs_input_digests(unresolved_spec, body):
         return body, None
     return body, compute_cache_key(
@@ -210,18 +213,17 @@ def _load_upstream_tickets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
     """
     if not (names := unresolved_spec["data"]["cache"].get("after")):
         return {}
-    numbers = {**tick.tx.tasks.get_numbers_by_name(row.run, names), **unresolved_spec["task_numbers"]}
+    numbers = ChainMap(unresolved_spec["task_numbers"], get_dependency_graph(tick, row.run).numbers)
     tickets: dict[str, list[str]] = {}
     for name in names:
-        if name not in numbers:  # The task was added in this tick, so it cannot have a result that is known elsewhere.
+        if name not in numbers:  # The task is not stored yet, so it cannot have a result that is known elsewhere.
             tickets[name] = [format_task_key(row.ref)]
             continue
         refs = [ref := TaskRef(row.run, numbers[name])]
-        if (map_row := tick.maps.get_changed(ref) or tick.tx.maps.load(refs).get(ref)) is not None and map_row.size:
+        if (map_row := tick.maps.get_row(ref)) is not None:
             refs = [TaskRef(row.run, n) for n in range(map_row.first, map_row.first + map_row.created)]
             tick.cost.evaluation += _COST_PER_UPSTREAM_ITEM * len(refs)
-        stored = tick.tx.tasks.load(refs)
-        rows = (tick.tasks.get_changed(ref) or stored[ref] for ref in refs)
+        rows = tick.tasks.load(refs).values()
         tickets[name] = [
             get_result_ticket(need) for need in rows if need.state is not TaskState.SKIPPED and not need.for_each
         ]

@@ -10,7 +10,7 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.maps import MapPolicy
+from warrener.scheduling.maps import MIN_BATCHED_ITEMS, MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.item_builder import Steps
 from warrener.workflows.planning.map_items import ItemChunk, MapItem
@@ -27,6 +27,19 @@ class MapItemTemplate:
     upstream_results: TaskResults
     followers: int = 0
     """The number of maps that follow this map item by item."""
+
+    @property
+    def is_cached(self) -> bool:
+        """Whether the items look up their results in the cache."""
+        return "cache" in self.unresolved_spec.get("item_data", ())
+
+    def may_read(self, followed: str) -> bool:
+        """Return whether the templates or the cache key of an item may use the result of the item that it follows."""
+        return (
+            not self.is_cached
+            or "tasks" in self.task.spec
+            or followed in self.unresolved_spec["item_data"]["cache"].get("after", ())
+        )
 
 
 @dataclass(slots=True)
@@ -67,6 +80,11 @@ class ActiveMaps:
     def get(self, ref: TaskRef) -> ActiveMap | None:
         return self._known.get(ref)
 
+    def has_backlog(self, item: TaskRow) -> bool:
+        """Return whether a task is an item of a map with at least `MIN_BATCHED_ITEMS` unfinished items."""
+        found = None if item.parent is None else self._known.get(TaskRef(item.run, item.parent))
+        return found is not None and found.row.size - found.row.ended >= MIN_BATCHED_ITEMS
+
     def add(self, active_map: ActiveMap) -> None:
         """Add a map, and queue it to be checked for items that can start."""
         self._known[active_map.row.ref] = active_map
@@ -82,9 +100,9 @@ class ActiveMaps:
         if refs:
             self._waiting = dict.fromkeys(refs) | self._waiting
 
-    def mark_all_pending(self, run: RunId | None = None) -> None:
+    def mark_all_pending(self, run: RunId | None = None, *, other_than: TaskRef | None = None) -> None:
         """Queue all maps, or only those of one run, to be checked for items that can start."""
-        self._waiting.update((ref, None) for ref in self._known if run in (None, ref.run))
+        self._waiting.update((ref, None) for ref in self._known if run in (None, ref.run) and ref != other_than)
 
     def invalidate_templates(self, run: RunId) -> None:
         """Discard the item templates of a run's maps after their priority has changed."""

@@ -16,10 +16,16 @@ from warrener.core.task_states import (
 )
 from warrener.db.base import Transaction
 from warrener.db.changes import TaskChanges
+from warrener.db.rows.events import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
+from warrener.events.cache_keys import CacheKey
+from warrener.events.result_cache import ResultUse
 from warrener.scheduling.wait_state import LastAwaitRecord
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
+
+CacheLookup = tuple[dict[str, Any], CacheKey | None, ResultCacheEntryRow | None]
+"""A task's rendered spec, its key unless its inputs must be hashed first, and the entry with that key."""
 
 
 class TickTasks:
@@ -42,6 +48,10 @@ class TickTasks:
         """The helper tasks that this tick has added, in ascending order."""
         self.input_queries: dict[TaskRef, tuple[TaskRow, tuple[Any, ...], str]] = {}
         """The jobs that wait for the digests of their inputs, each with the key of its batch and its query."""
+        self.lookups: dict[tuple[TaskRef, str], CacheLookup] = {}
+        """The lookups that were done together for the tasks that start next, by task and spec."""
+        self.result_uses: dict[tuple[RunId, str], list[ResultUse]] = {}
+        """The cache hits, by run and project."""
         self.ancestors: dict[TaskRef, Any] = {}
         """The upstream manifests of the maps whose items have needed them in this tick."""
         self.tickets: dict[tuple[TaskRef, datetime | None], tuple[str, datetime | None]] = {}
@@ -70,8 +80,9 @@ class TickTasks:
         return {row.ref: self.get_current(row) for row in rows if row is not None}
 
     def get_files(self, run: RunId, numbers: Collection[int], read_ahead: int = 0) -> dict[int, str]:
-        """Return the `files` of those of some tasks that have succeeded. Also read those of the following tasks."""
-        stored = self._files.setdefault(run, {})
+        """Return the `files` of those of some tasks that have succeeded. Later calls also read those that follow."""
+        read_ahead *= run in self._files  # Most ticks start only one task.
+        stored = self._files.setdefault(run, {}) if numbers else {}
         changed = {n: row for n in numbers if (row := self.get_changed(TaskRef(run, n))) is not None}
         if unknown := [
             m for n in numbers if n not in changed and n not in stored for m in range(n, n + read_ahead + 1)

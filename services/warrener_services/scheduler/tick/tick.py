@@ -11,12 +11,13 @@ If anything raises, none of them has been written, and the in-memory state is di
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
+from warrener.core.json_utils import dump_json
 from warrener.core.pools import DEFAULT_POOL, get_pool_queue
 from warrener.core.task_kinds import TaskKind, is_environment_task
 from warrener.core.task_states import (
@@ -179,9 +180,11 @@ class Tick:
                 row.excused = True
             self.tasks.add_finished(row)
             self.activity.add_finished(row)
-            if row.policy.uses_events:
+            # The event processor has never heard of a map item that has not waited, such as most cache hits.
+            if row.policy.uses_events and (row.parent is None or row.wait_state.has_waited or row.fault):
                 self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
+            self.state.runs.rendered_specs.pop(row.ref, None)
         if new_state not in IN_FLIGHT_STATES:
             self.state.attempts.end(row.ref)
         self.state.track(row)
@@ -278,7 +281,7 @@ class Tick:
     def update_wait_state(self, row: TaskRow, **fields: Any) -> None:
         """Replace fields of a task's `TaskWaitState`."""
         self.tasks.mark_dirty(row)
-        row.wait_state = replace(row.wait_state, **fields)
+        row.wait_state = row.wait_state.with_changes(fields)
 
     def record_attempt(
         self, row: TaskRow, transition: TaskTransition, cause: str | None, message: str, exit_code: int | None = None,
@@ -366,6 +369,8 @@ class Tick:
         Raises:
             TaskFailedError: With cause `TEMPLATE`, if the results cannot be loaded, for example if they are too large.
         """
+        if not unresolved_spec["task_numbers"]:
+            return {}
         return load_task_results(
             self.tx,
             run,
@@ -458,6 +463,8 @@ class Tick:
         """Finish the tick, and return the changes to write. `sent` holds the IDs of confirmed outbox messages."""
         changes = self.changes
         changes.epochs = self._collect_epochs()
+        for (run, project), uses in self.tasks.result_uses.items():
+            self.add_inbox_item(EventProcessorInboxType.RESULTS_USED, run, dump_json([project, uses]))
         self.runs.finalize()
         self.tasks.finalize(changes.tasks)
         self.maps.finalize()
