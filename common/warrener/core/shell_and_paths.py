@@ -70,6 +70,11 @@ def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
     return ("/bin/sh", "-c", _FIND_BASH, "sh", *argv[1:])
 
 
+def remove_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
+    """Undo `add_shell_fallback`, for a job that is known to find bash. That saves the start of one shell."""
+    return ("bash", *argv[4:]) if tuple(argv[:3]) == ("/bin/sh", "-c", _FIND_BASH) else argv
+
+
 def hide_script(argv: Sequence[str], variable: str) -> tuple[Sequence[str], dict[str, str]]:
     """Move a script from the command line, which every user of a host can read, into the environment.
 
@@ -135,6 +140,8 @@ def normalize_path(path: str) -> str:
     Returns:
         The normalized path; empty for the current directory. A URL loses only its trailing slash.
     """
+    if "//" not in (padded := f"/{path}/") and "/./" not in padded:
+        return path
     if is_url(path) and is_url(url := path.rstrip("/")):
         return url
     return "/" * path.startswith("/") + "/".join(part for part in path.split("/") if part not in ("", "."))

@@ -19,12 +19,13 @@ import sys
 import time
 
 # pathlib and contextlib would take longer to import than all the rest.
-# ruff: noqa: PTH101, PTH110, PTH116, PTH123, PTH208
+# ruff: noqa: PTH101, PTH110, PTH116, PTH208
 
 O_SEARCH = os.O_PATH
 """The flag that opens a file or directory only to refer to it, which needs no permission to read it."""
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
+_prlimit, _Limits = _LIBC.prlimit, ctypes.c_ulong * 2  # Otherwise every forked command would create these again.
 _SIGKILL = 9
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 1, 4, 15, 36
 _RLIMIT_LOCKS = 10
@@ -41,8 +42,13 @@ _UNAVAILABLE = (FileNotFoundError, ProcessLookupError, PermissionError)
 def _read(path: str) -> bytes:
     """Return a file of the kernel, or nothing if it is unavailable. Raises `OSError` if no descriptor is free."""
     try:
-        with open(path, "rb", buffering=0) as file:
-            return file.readall()
+        file, chunks = os.open(path, os.O_RDONLY), []
+        try:
+            while chunk := os.read(file, 16 * 1024):
+                chunks.append(chunk)
+        finally:
+            os.close(file)
+        return b"".join(chunks)
     except _UNAVAILABLE:
         return b""
 
@@ -306,7 +312,7 @@ def set_process_marker(pid: int, marker: int) -> None:
     """
     limits = _read_lock_limits(0)
     limits[0] = marker
-    _LIBC.prlimit(pid, _RLIMIT_LOCKS, limits, None)
+    _prlimit(pid, _RLIMIT_LOCKS, limits, None)
 
 
 def has_process_marker(pid: int, marker: int) -> bool:
@@ -315,8 +321,8 @@ def has_process_marker(pid: int, marker: int) -> bool:
 
 
 def _read_lock_limits(pid: int) -> ctypes.Array[ctypes.c_ulong]:
-    limits = (ctypes.c_ulong * 2)()
-    _LIBC.prlimit(pid, _RLIMIT_LOCKS, None, limits)
+    limits = _Limits()
+    _prlimit(pid, _RLIMIT_LOCKS, None, limits)
     return limits
 
 
@@ -395,12 +401,6 @@ def link_open_file(file: int, name: str, dir_fd: int) -> None:
 def chmod_open_file(file: int, mode: int) -> None:
     """Set the permissions of a file that was opened with `O_SEARCH`. Raises `OSError` on failure."""
     os.chmod(f"/proc/self/fd/{file}", mode)
-
-
-def get_mount_id(file: int) -> tuple[int, int]:
-    """Return a value that differs between open files on different mounts. Since Linux 3.15, bind mounts count too."""
-    mount = _read(f"/proc/self/fdinfo/{file}").partition(b"mnt_id:")[2].split()
-    return (int(mount[0]), 0) if mount else (0, os.fstat(file).st_dev)
 
 
 def allocate_space(file: int, size_bytes: int) -> None:

@@ -13,7 +13,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -25,7 +25,7 @@ _MIN_REMEMBERED_BYTES = 64 * 1024
 _TICK_S, _COARSE_TICK_S = 0.02, 2.0
 """The resolution of timestamps on most file systems, and on those that store whole seconds."""
 _MAX_RECORD_BYTES = 200
-_CHUNK_BYTES = 1024 * 1024
+_FIRST_CHUNK_BYTES, _CHUNK_BYTES = 64 * 1024, 1024 * 1024
 
 _locks: WeakValueDictionary[object, threading.RLock] = WeakValueDictionary()
 _locks_guard = threading.Lock()
@@ -49,10 +49,15 @@ def get_signature(stats: os.stat_result) -> str:
     return f"{stats.st_ino} {stats.st_size} {stats.st_mtime_ns} {stats.st_ctime_ns}"
 
 
+def is_settled(stats: os.stat_result) -> bool:
+    """Return whether the last change of a file is so long ago that another one would alter its signature."""
+    return time.time() - stats.st_ctime > _COARSE_TICK_S
+
+
 def read_chunks(descriptor: int) -> Iterator[bytes]:
     """Yield the content of an open file from its start."""
-    offset = 0
-    while chunk := os.pread(descriptor, _CHUNK_BYTES, offset):
+    offset = 0  # Allocating a large buffer takes longer than reading a small file.
+    while chunk := os.pread(descriptor, _CHUNK_BYTES if offset >= _FIRST_CHUNK_BYTES else _FIRST_CHUNK_BYTES, offset):
         offset += len(chunk)
         yield chunk
         raise_if_cancelled()
@@ -84,11 +89,16 @@ class DigestCache:
                 self.remember(stats, digest)
         return digest
 
-    @contextmanager
-    def keep_digest(self, descriptor: int) -> Iterator[None]:
+    def keep_digest(self, descriptor: int, digest: str = "") -> AbstractContextManager[None]:
         """Keep an open file's digest while the caller links, unlinks or renames it, which moves its change time."""
+        is_small = os.fstat(descriptor).st_size < _MIN_REMEMBERED_BYTES
+        return nullcontext() if is_small else self._keep_digest(descriptor, digest)
+
+    @contextmanager
+    def _keep_digest(self, descriptor: int, digest: str) -> Iterator[None]:
         with lock(os.fstat(descriptor).st_ino):
-            known = self.find(before := os.fstat(descriptor))
+            before = os.fstat(descriptor)
+            known = digest or self.find(before)
             yield
             after = os.fstat(descriptor)
             if known is not None and (after.st_size, after.st_mtime_ns) == (before.st_size, before.st_mtime_ns):
@@ -105,7 +115,7 @@ class DigestCache:
     def find(self, stats: os.stat_result) -> str | None:
         """Return the digest of a file with this status, if it is known."""
         if stats.st_size >= _MIN_REMEMBERED_BYTES:
-            path = self._directory / _get_record_name(stats)
+            path = f"{self._directory}/{_get_record_name(stats)}"
             with suppress(OSError):
                 known, _, digest = read_regular_file(path, _MAX_RECORD_BYTES).decode(errors="replace").partition("=")
                 if known == get_signature(stats) and len(digest) == hashlib.sha256().digest_size * 2:

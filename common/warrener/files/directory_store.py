@@ -18,14 +18,14 @@ import secrets
 import stat
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.system import try_reflink
 from warrener.files.digests import DigestCache, get_signature, lock, read_chunks
 from warrener.files.manifest import KEY_PATTERN, Entry
-from warrener.fs.safe_io import open_regular_file
+from warrener.fs.safe_io import open_regular_fd
 
 MIN_LINKED_BYTES = 16 * 1024 * 1024
 """The size from which a job gets a hard link instead of a copy, unless the file system can clone files."""
@@ -54,24 +54,30 @@ class DirectoryStore:
 
     def get_path(self, key: str) -> Path:
         """Return where the content with a key is kept. Raise `OSError` if the key is malformed."""
+        return Path(self.locate(key))
+
+    def locate(self, key: str) -> str:
+        """Return the result of `get_path` as a string, which is much faster."""
         if not KEY_PATTERN.fullmatch(key):
             raise OSError(f"{key[:100]!r} is not the key of any content")
-        return self.root / f"{key[:2]}/{key}"
+        return f"{self.root}/{key[:2]}/{key}"
 
     def find_missing(self, keys: Iterable[str]) -> set[str]:
         """Return the keys that the store does not have. This does not verify the others."""
-        return {key for key in keys if not os.path.lexists(self.get_path(key))}
+        return {key for key in keys if not os.access(self.locate(key), os.F_OK)}
 
-    @contextmanager
-    def open(self, key: str) -> Iterator[int]:
+    def open(self, key: str) -> AbstractContextManager[int]:
         """Yield a descriptor of verified content. Raise `FileNotFoundError` if it is missing or was damaged."""
-        with self._open_verified(self.get_path(key), key) as descriptor:
-            yield descriptor
+        return self._open_verified(self.locate(key), key)
 
     def read(self, key: str) -> bytes:
         """Return verified content, with the same errors as `open`."""
-        with self.open(key) as descriptor:
-            return b"".join(read_chunks(descriptor))
+        with open_regular_fd(path := self.locate(key)) as descriptor:
+            if os.fstat(descriptor).st_size >= MIN_LINKED_BYTES:  # A damaged file may not fit into memory.
+                self._verify(path, key, self.digests.get_digest(descriptor, is_final=True))
+            data = b"".join(read_chunks(descriptor))
+        self._verify(path, key, hashlib.sha256(data).hexdigest())
+        return data
 
     def list_contents(self) -> Iterator[StoredContent]:
         """Yield everything that the store has. The size of a content includes its copies."""
@@ -101,25 +107,25 @@ class DirectoryStore:
 
     def receive(self, key: str, chunks: Iterable[bytes]) -> None:
         """Store content once it is complete. Raise `DigestMismatchError` if it does not match its key."""
-        with self._create(self.get_path(key), key) as descriptor:
+        with self._create(self.locate(key), key) as descriptor:
             _write_verified(chunks, descriptor, key)
 
     def add_copy(self, entry: Entry, source: int) -> None:
         """Store a clone or a copy of an open file. Raise `DigestMismatchError` if it is not the entry's content."""
-        with self._create(self.get_path(entry.key), entry.key) as descriptor:
+        with self._create(self.locate(entry.key), entry.key) as descriptor:
             copy_content(source, descriptor, entry, self.digests)
 
-    def adopt(self, key: str, path: Path) -> None:
+    def adopt(self, key: str, path: Path | str) -> None:
         """Move a file into the store. It must be on the same file system, and no process may still write to it.
 
         Raises:
             DigestMismatchError: If it does not match its key. The file is then deleted.
         """
-        with open_regular_file(path) as file:
-            if self.digests.get_digest(file.fileno(), is_final=True) != key[:64]:
-                path.unlink()
+        with open_regular_fd(path) as file:
+            if self.digests.get_digest(file, is_final=True) != key[:64]:
+                os.unlink(path)
                 raise DigestMismatchError("its content does not have the expected digest")
-            self._install(file.fileno(), path, self.get_path(key), key)
+            self._install(file, path, self.locate(key), key)
 
     def get_incoming_path(self, name: str) -> Path:
         """Return a path at which content can be assembled for `adopt`. The collector removes abandoned files there."""
@@ -128,20 +134,20 @@ class DirectoryStore:
 
     def sync(self, keys: Iterable[str]) -> None:
         """Flush contents to disk, so that they survive a power failure, and make the collector count them as new."""
-        paths = {*map(self.get_path, keys)}
+        paths = {*map(self.locate, keys)}
         for path in paths:
             with suppress(OSError):
-                if time.time() - (stats := path.lstat()).st_ctime > _RENEWAL_AGE_S:
-                    with open_regular_file(path) as file, self.digests.keep_digest(file.fileno()):
-                        os.fchmod(file.fileno(), stat.S_IMODE(stats.st_mode))
+                if time.time() - (stats := os.lstat(path)).st_ctime > _RENEWAL_AGE_S:
+                    with open_regular_fd(path) as file, self.digests.keep_digest(file):
+                        os.fchmod(file, stat.S_IMODE(stats.st_mode))
         if len(paths) > _MAX_SINGLE_SYNCS:
             os.sync()
             return
-        for path in (*paths, *{path.parent for path in paths}):
+        for path in (*paths, *{path.rpartition("/")[0] for path in paths}):
             with suppress(FileNotFoundError):
                 _sync(path)
 
-    def check_out(self, entry: Entry, path: Path, *, may_link: bool) -> bool:
+    def check_out(self, entry: Entry, path: Path | str, *, may_link: bool) -> bool:
         """Create a regular file with an entry's content, mode and time, and return whether it is a hard link.
 
         The content comes from the store, or from the entry's `source`. The user's file is linked only if this process
@@ -152,12 +158,12 @@ class DirectoryStore:
             DigestMismatchError: If the source has changed since it was hashed.
         """
         may_link &= entry.size_bytes >= MIN_LINKED_BYTES
-        with open_regular_file(Path(entry.source or self.get_path(entry.key))) as origin:
+        with open_regular_fd(entry.source or self.locate(entry.key)) as origin:
             try:
-                if may_link and not _can_clone(origin.fileno(), path) and self._link(entry, origin.fileno(), path):
+                if may_link and not _can_clone(origin, path) and self._link(entry, origin, Path(path)):
                     return True
                 with _create_file(path) as descriptor:
-                    copy_content(origin.fileno(), descriptor, entry, self.digests)
+                    copy_content(origin, descriptor, entry, self.digests)
             except DigestMismatchError:
                 if entry.source:
                     raise
@@ -167,13 +173,13 @@ class DirectoryStore:
 
     def link(self, path: Path, new: Path) -> None:
         """Add another hard link to one from `check_out`, without making the next user of its content verify that."""
-        with open_regular_file(path) as file, self.digests.keep_digest(file.fileno()):
+        with open_regular_fd(path) as file, self.digests.keep_digest(file):
             os.link(path, new)
 
     def unlink(self, path: Path) -> None:
         """Remove a hard link from `check_out`, without making the next user of its content verify that again."""
-        with suppress(OSError), open_regular_file(path) as file, self.digests.keep_digest(file.fileno()):
-            path.unlink()
+        with suppress(OSError), open_regular_fd(path) as file, self.digests.keep_digest(file):
+            os.unlink(path)
 
     def _link(self, entry: Entry, origin: int, path: Path) -> bool:
         is_protected = entry.source and not os.access(entry.source, os.W_OK)
@@ -187,48 +193,55 @@ class DirectoryStore:
             new = copy if os.path.lexists(stored) else stored
             if _has_metadata(stored, entry) or _has_metadata(copy, entry):
                 return False  # This file system has no hard links.
-            with self._create(new, entry.key) as descriptor:
+            with self._create(str(new), entry.key) as descriptor:
                 copy_content(origin, descriptor, entry, self.digests)
             return self._try_link(new, entry, path)
 
     def _try_link(self, original: Path, entry: Entry, path: Path) -> bool:
         if not _has_metadata(original, entry):
             return False
-        with suppress(OSError), self._open_verified(original, entry.key) as descriptor:
+        with suppress(OSError), self._open_verified(str(original), entry.key) as descriptor:
             with self.digests.keep_digest(descriptor):
                 os.link(original, path)
             if os.path.samestat(path.lstat(), os.fstat(descriptor)):
                 return True
-            path.unlink()  # The original was replaced in the meantime.
+            os.unlink(path)  # The original was replaced in the meantime.
         return False
 
     @contextmanager
-    def _open_verified(self, path: Path, key: str) -> Iterator[int]:
-        with open_regular_file(path) as file:
-            if self.digests.get_digest(file.fileno(), is_final=True) != key[:64]:
-                if path.parent.parent == self.root:
-                    path.unlink(missing_ok=True)
-                raise FileNotFoundError(f"the stored content {key} was damaged")
-            yield file.fileno()
+    def _open_verified(self, path: str, key: str) -> Iterator[int]:
+        with open_regular_fd(path) as descriptor:
+            self._verify(path, key, self.digests.get_digest(descriptor, is_final=True))
+            yield descriptor
+
+    def _verify(self, path: str, key: str, digest: str) -> None:
+        if digest != key[:64]:
+            if Path(path).parent.parent == self.root:
+                Path(path).unlink(missing_ok=True)
+            raise FileNotFoundError(f"the stored content {key} was damaged")
 
     @contextmanager
-    def _create(self, path: Path, key: str) -> Iterator[int]:
-        temporary = self.get_incoming_path(secrets.token_hex(16))
+    def _create(self, path: str, key: str) -> Iterator[int]:
+        _create_parent(temporary := f"{self.incoming_dir}/{secrets.token_hex(16)}")
         with _create_file(temporary) as descriptor:
             yield descriptor
             self._install(descriptor, temporary, path, key)
 
-    def _install(self, descriptor: int, temporary: Path, path: Path, key: str) -> None:
+    def _install(self, descriptor: int, temporary: Path | str, path: str, key: str) -> None:
         """Rename a verified file to its place. This replaces an earlier copy, which may have been damaged."""
         stats = os.fstat(descriptor)
         if stats.st_size < MIN_LINKED_BYTES:
             os.fchmod(descriptor, stat.S_IMODE(stats.st_mode) & 0o111 | 0o444)
         else:
             _sync(temporary)  # After a power failure, the remembered digest must not describe unwritten data.
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with lock(stats.st_ino):
-            temporary.rename(path)
-            self.digests.remember(os.fstat(descriptor), key[:64])
+        _create_parent(path)
+        with self.digests.keep_digest(descriptor, key[:64]):
+            os.rename(temporary, path)
+
+
+def _create_parent(path: str) -> None:
+    if not os.access(parent := path.rpartition("/")[0], os.F_OK):
+        os.makedirs(parent, 0o700, exist_ok=True)
 
 
 def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -> None:
@@ -237,8 +250,8 @@ def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -
     Raises:
         DigestMismatchError: If the file does not have the entry's content.
     """
-    before = get_signature(os.fstat(source))
-    if entry.size_bytes >= MIN_LINKED_BYTES and try_reflink(source, target):
+    before = entry.size_bytes >= MIN_LINKED_BYTES and get_signature(os.fstat(source))
+    if before and try_reflink(source, target):
         if digests.get_digest(source) != entry.digest or (
             get_signature(os.fstat(source)) != before and digests.get_digest(target, is_final=True) != entry.digest
         ):
@@ -250,34 +263,35 @@ def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -
 
 
 def _write_verified(chunks: Iterable[bytes], descriptor: int, key: str, name: str = "") -> None:
-    digest, offset = hashlib.sha256(), 0
-    for chunk in chunks:
+    digest, offset, rest = hashlib.sha256(), 0, memoryview(b"")
+    for chunk in filter(None, chunks):
         digest.update(chunk)
         end, rest = offset + len(chunk), memoryview(chunk)
         while rest and (chunk[0] or chunk.count(0) < len(chunk)):  # A sparse file keeps its holes.
             rest = rest[os.pwrite(descriptor, rest, end - len(rest)) :]
         offset = end
-    os.ftruncate(descriptor, offset)
+    if rest:  # The file ends with a hole.
+        os.ftruncate(descriptor, offset)
     if digest.hexdigest() != key[:64]:
         raise DigestMismatchError(f"{name} changed while it was copied" if name else f"the content {key} is damaged")
 
 
 @contextmanager
-def _create_file(path: Path) -> Iterator[int]:
+def _create_file(path: Path | str) -> Iterator[int]:
     """Yield a descriptor of a new file, which is removed if the block raises an exception."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         yield descriptor
     except BaseException:
-        path.unlink(missing_ok=True)
+        Path(path).unlink(missing_ok=True)
         raise
     finally:
         os.close(descriptor)
 
 
-def _can_clone(source: int, path: Path) -> bool:
+def _can_clone(source: int, path: Path | str) -> bool:
     with _create_file(path) as descriptor:
-        path.unlink()
+        os.unlink(path)
         return try_reflink(source, descriptor)
 
 
@@ -289,7 +303,7 @@ def _has_metadata(path: Path, entry: Entry) -> bool:
     return (stats.st_mode & 0o777, stats.st_mtime_ns, stats.st_size) == (entry.mode, entry.mtime_ns, entry.size_bytes)
 
 
-def _sync(path: Path) -> None:
+def _sync(path: Path | str) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

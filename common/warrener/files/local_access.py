@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
@@ -25,7 +26,7 @@ class OtherDirectoryError(TaskFailedError):
     """This host has a directory with the same path as the workflow's, but it is not the same directory."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class LocalAccess:
     """The local paths that a worker may use. The default allows nothing.
 
@@ -68,9 +69,13 @@ class LocalAccess:
             {str(path) for root in map(get_fixed_part, self.readable) for path in (root.absolute(), root.resolve())}
         )
 
-    def is_forbidden(self, real_path: Path) -> bool:
+    def is_forbidden(self, real_path: Path | str) -> bool:
         """Return whether a path without symlinks is in one of Warrener's own directories."""
-        return f"{real_path}/".startswith(tuple(f"{directory}/" for directory in self.forbidden))
+        return f"{real_path}/".startswith(self._forbidden_prefixes)
+
+    @cached_property
+    def _forbidden_prefixes(self) -> tuple[str, ...]:
+        return tuple(f"{directory}/" for directory in self.forbidden)
 
     def resolve(self, path: Path | str, *, writing: bool = False) -> Path:
         """Return an absolute path with its symlinks resolved. The file need not exist.
@@ -78,22 +83,22 @@ class LocalAccess:
         Raises:
             TaskFailedError: If the worker may not use the path. The cause is `REJECTED`.
         """
-        real_path = Path(os.path.realpath(path))
-        shown = str(path) if real_path == Path(path) else f"{path} (which is {real_path})"
+        return Path(self.check(path, os.path.realpath(path), writing=writing))
+
+    def check(self, path: Path | str, real_path: str, *, writing: bool = False) -> str:
+        """Return `real_path`, which is `path` without symlinks, or raise the error of `resolve`."""
+        roots = [] if self.trusts_workflows else self.list_roots(writing=writing)
         if self.is_forbidden(real_path):
-            message = f"{shown} is in one of Warrener's own directories, which workflows cannot read or write"
-            raise TaskFailedError(FailureCause.REJECTED, message)
-        if self.trusts_workflows:
+            problem = "is in one of Warrener's own directories, which workflows cannot read or write"
+        elif self.trusts_workflows or any(Path(real_path).is_relative_to(root.resolve()) for root in roots):
             return real_path
-        roots = self.list_roots(writing=writing)
-        if not any(real_path.is_relative_to(root.resolve()) for root in roots):
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"{shown} is outside the directories that this worker may {'write' if writing else 'read'} "
-                f"({', '.join(map(str, roots)) or 'none'}): move it there, or add it to the worker's "
-                f"{self.setting}",
+        else:
+            problem = (
+                f"is outside the directories that this worker may {'write' if writing else 'read'} "
+                f"({', '.join(map(str, roots)) or 'none'}): move it there, or add it to the worker's {self.setting}"
             )
-        return real_path
+        shown = str(path) if Path(real_path) == Path(path) else f"{path} (which is {real_path})"
+        raise TaskFailedError(FailureCause.REJECTED, f"{shown} {problem}")
 
     def resolve_workflow_directory(self, directory: str | None, inode: int | None = None) -> Path:
         """Check that this worker may use a workflow's directory, and return it with its symlinks resolved.

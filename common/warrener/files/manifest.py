@@ -10,7 +10,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import groupby, starmap, takewhile
+from itertools import groupby, starmap
 from pathlib import PurePosixPath
 from typing import Literal, NamedTuple
 
@@ -102,18 +102,16 @@ class Manifest:
                 self.removed.add(entry.path)
             else:
                 self.entries[entry.path] = entry
+        self._paths = sorted(self.entries)
 
     def __len__(self) -> int:
         return len(self.entries) + len(self.removed)
 
     def __iter__(self) -> Iterator[Entry]:
         """Yield the `removed` entries, and then the others. A directory comes before its contents."""
-        yield from (Entry(path, "removed") for path in sorted(self.removed))
+        for path in sorted(self.removed):
+            yield Entry(path, "removed")
         yield from map(self.entries.__getitem__, self._paths)
-
-    @cached_property
-    def _paths(self) -> list[str]:
-        return sorted(self.entries)
 
     @property
     def content_digest(self) -> str:
@@ -155,14 +153,17 @@ class Manifest:
                 raise InvalidManifestError(f"the link {entry.path!r} leads outside its directory: {entry.target[:200]}")
         return self
 
-    def select(self, pattern: str) -> Iterator[Entry]:
-        """Yield the entries that match a path or pattern, or are inside a directory that does. `.` selects all."""
-        prefix = "" if pattern == "." else pattern.partition("*")[0]
-        paths = self._paths
-        following = (paths[i] for i in range(bisect_left(paths, prefix), len(paths)))
-        for path in takewhile(lambda path: path.startswith(prefix), following):
-            if is_selected(path, pattern):
-                yield self.entries[path]
+    def select(self, pattern: str) -> list[Entry]:
+        """Return the entries that match a path or pattern, or are inside a directory that does. `.` selects all."""
+        prefix, is_glob, _ = pattern.partition("*")
+        found = [] if is_glob or pattern not in self.entries else [self.entries[pattern]]
+        prefix = prefix if is_glob else "" if pattern == "." else f"{pattern}/"
+        for position in range(bisect_left(paths := self._paths, prefix), len(paths)):
+            if not (path := paths[position]).startswith(prefix):
+                break
+            if not is_glob or is_selected(path, pattern):
+                found.append(self.entries[path])
+        return found
 
     def match(self, pattern: str) -> list[str]:
         """Return the paths that match a path or pattern themselves. `.` stands for those at the top level."""
@@ -196,7 +197,7 @@ def overlay(layers: Iterable[Iterable[Entry]]) -> Manifest:
 
     for entry in (entry for layer in layers for entry in layer):
         old = entries.get(entry.path)
-        if entry.kind != "directory":
+        if entry.kind != "directory" and (old or entry.path in children):
             remove(entry.path)
         if entry.kind == "removed":
             removed.append(entry)
@@ -234,18 +235,19 @@ class FileView:
         found: list[Entry] = []
         for task, manifest in self._layers:
             # `overlay` replaces the files that are written again, because it must see both versions.
-            kept = (entry for entry in found if not _is_removed(entry.path, manifest))
-            found = [*kept, *_assign(task, manifest.select(pattern))]
-        return [*overlay([found])] if len(self._layers) > 1 else found
+            found = found and [entry for entry in found if not _is_removed(entry.path, manifest)]
+            found += _assign(task, manifest.select(pattern))
+        return [*overlay([found])] if len(self._layers) > 1 and len(found) > 1 else found
 
     def select_with_targets(self, patterns: Iterable[str]) -> Manifest:
         """Return the entries that any pattern selects, and those to which the symbolic links among them point."""
         found: dict[str, Entry] = {}
         pending = [*patterns]
         while pending:
-            new = [entry for entry in self.select(pending.pop()) if entry.path not in found]
-            found.update((entry.path, entry) for entry in new)
-            pending += (entry.resolved_target for entry in new if entry.kind == "link")
+            for entry in self.select(pending.pop()):
+                if entry.kind == "link" and entry.path not in found:
+                    pending.append(entry.resolved_target)
+                found.setdefault(entry.path, entry)
         return Manifest(found.values())
 
     def resolve_links(
@@ -402,11 +404,11 @@ class PathPatterns:
         self._globs = [pattern for pattern in self._plain if "*" in pattern]
 
     def __contains__(self, path: str) -> bool:
-        return (
-            path in self._plain
-            or not self._plain.isdisjoint(iter_parents(path))
-            or any(is_selected(path, pattern) for pattern in self._globs)
-        )
+        name = path
+        while name not in self._plain:
+            if not (name := name.rpartition("/")[0]):
+                return bool(self._globs) and any(is_selected(path, pattern) for pattern in self._globs)
+        return True
 
     @cached_property
     def _parents(self) -> set[str]:

@@ -38,7 +38,9 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     """
     entries = {entry.path: entry for entry in files.validate() if entry.kind != "removed"}
     entries = {path: entry for path, entry in entries.items() if path.partition("/")[0] not in _RESERVED_NAMES}
-    entries |= {parent: Entry(parent, "directory") for path in entries for parent in iter_parents(path)}
+    entries |= {
+        name: Entry(name, "directory") for name in {parent for path in entries for parent in iter_parents(path)}
+    }
     directory.mkdir(parents=True, exist_ok=True)
     absent, can_clone = [], True
     with open_directory(directory) as dir_fd:
@@ -53,7 +55,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
                 (directory / name).symlink_to(entry.target)
             else:
                 try:
-                    can_clone = _add_file(entry, directory / name, store, can_clone=can_clone)
+                    can_clone = _add_file(entry, f"{directory}/{name}", store, can_clone=can_clone)
                 except FileNotFoundError:
                     absent.append(entry)
     return absent
@@ -95,20 +97,20 @@ def _is_current(entry: Entry, path: Path, mode: int, store: DirectoryStore) -> b
     return False
 
 
-def _add_file(entry: Entry, path: Path, store: DirectoryStore, *, can_clone: bool) -> bool:
+def _add_file(entry: Entry, path: str, store: DirectoryStore, *, can_clone: bool) -> bool:
     """Clone or link stored content, and return whether it was cloned. It is copied only if neither is possible."""
     with store.open(entry.key) as content:
         if can_clone:
-            with path.open("xb") as file:
+            with open(path, "xb") as file:
                 if try_reflink(content, file.fileno()):
                     _finish_copy(entry, file.fileno(), store)
                     return True
-            path.unlink()
+            os.unlink(path)
         if not (os.fstat(content).st_mode ^ entry.mode) & stat.S_IXUSR:
             with suppress(OSError), store.digests.keep_digest(content):
-                os.link(store.get_path(entry.key), path)
+                os.link(store.locate(entry.key), path)
                 return False
-        with path.open("xb") as file:
+        with open(path, "xb") as file:
             file.writelines(read_chunks(content))
             file.flush()
             _finish_copy(entry, file.fileno(), store)

@@ -51,6 +51,8 @@ from warrener.messages.dispatches import Dispatch, RunSite, UploadDownloadLink
 from warrener.messages.files import FilesRequest, Layer
 
 _MAX_CACHED_ENTRIES = 500_000
+_MANIFEST_WEIGHT = 10
+"""What a cached manifest counts for besides its entries, which limits the many small ones to about 60 MB."""
 _MAX_CACHED_UPLOADS = 16
 _MAX_INLINE_LAYERS = 10
 """Combining so few manifests takes less time than a switch to a thread. Large ones are not combined."""
@@ -213,13 +215,17 @@ class RunFiles:
         if self._home is not None and (missing := {*digests} - found.keys() - new.keys()):
             await self._home.get(missing, self.local, lambda _: None)
             new = await run_in_thread(read)
-        if self._site.cached_entries > _MAX_CACHED_ENTRIES:
-            cache.clear()
-            self._site.cached_entries = 0
         if not are_inputs:
-            cache.update({(self._project, digest): manifest for digest, manifest in new.items()})
-            self._site.cached_entries += sum(map(len, new.values()))
+            self._remember(new)
         return found | new
+
+    def _remember(self, manifests: Mapping[str, Manifest]) -> None:
+        if self._site.cached_entries > _MAX_CACHED_ENTRIES:
+            self._site.manifests.clear()
+            self._site.cached_entries = 0
+        for digest, manifest in manifests.items():
+            self._site.manifests[self._project, digest] = manifest
+            self._site.cached_entries += len(manifest) + _MANIFEST_WEIGHT
 
     async def load_upload(self, digest: str | None) -> UploadedFiles | None:
         """Return the source files of a workflow's upload, if there are any. Only the small ones are downloaded."""
@@ -261,7 +267,8 @@ class RunFiles:
 
         def save() -> str:
             digest = self.local.add_bytes(manifest.to_bytes())
-            self.local.sync([digest] if is_durable else [])
+            if is_durable:
+                self.local.sync([digest])
             return digest
 
         digest = await run_in_thread(save)

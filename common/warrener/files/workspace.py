@@ -10,6 +10,7 @@
     <site>/work/<attempt>/trace.*     with `--check-inputs`, what `strace` has recorded for each of its commands
     <site>/work/<attempt>/oldest      an empty file that any purge by age deletes, because its times are in 1970
     <site>/work/<attempt>/outputs     the result of collecting them, which is written before the first one is moved
+    <site>/work/<attempt>/failed/     what the previous attempt wrote, which is removed together with this directory
     <site>/failed/<run>/<n>/          what the task's latest attempt wrote, if it failed
 
 Nothing refers to the outputs until the scheduler has accepted the attempt's report, so nothing is ever rolled back.
@@ -25,13 +26,13 @@ import shutil
 import stat
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.files.digests import DigestCache, get_signature
+from warrener.files.digests import DigestCache, get_signature, read_chunks
 from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError, DirectoryStore
 from warrener.files.manifest import (
     Entry,
@@ -43,10 +44,17 @@ from warrener.files.manifest import (
     iter_parents,
     parse_entry,
 )
-from warrener.fs.safe_io import open_directory, open_regular_file, open_resolved_file, write_atomically
+from warrener.fs.safe_io import (
+    open_directory,
+    open_regular_fd,
+    open_regular_file,
+    open_resolved_fd,
+    write_atomically,
+    write_new_file,
+)
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import raise_if_cancelled
-from warrener.fs.tree_removal import empty_trash, generate_trash_name, move_to_trash
+from warrener.fs.tree_removal import remove_tree
 
 InputMode = Literal["link", "copy", "symlink"]
 
@@ -145,6 +153,7 @@ class _Placed(NamedTuple):
     linked: list[str]
 
 
+@lru_cache(maxsize=64)
 def open_store(site: SiteLayout, project: str) -> DirectoryStore:
     """Return the store of a project at a site."""
     return DirectoryStore(site.get_store_dir(project), DigestCache(site.digests_dir))
@@ -152,7 +161,7 @@ def open_store(site: SiteLayout, project: str) -> DirectoryStore:
 
 def get_job_dir(site: SiteLayout, ref: AttemptRef, inputs: Iterable[str]) -> Path:
     """Return the private directory of a job with these declared inputs."""
-    return site.get_attempt_work_dir(ref) / "files" / _get_nesting(inputs)
+    return site.get_attempt_work_dir(ref) / f"files/{_get_nesting(inputs)}"
 
 
 def _get_nesting(paths: Iterable[str]) -> str:
@@ -174,6 +183,7 @@ class Workspace:
     def __init__(self, site: SiteLayout, ref: AttemptRef, project: str) -> None:
         self._site, self._ref, self._store = site, ref, open_store(site, project)
         self.directory = site.get_attempt_work_dir(ref)
+        self._path = str(self.directory.absolute())
 
     def fill(self, plan: WorkspacePlan) -> set[str]:
         """Create the directory from nothing, unless the store lacks some contents.
@@ -188,57 +198,64 @@ class Workspace:
         stored = (entry.key for entry in (*inner, *plan.support) if entry.kind == "file" and not entry.source)
         if missing := self._store.find_missing(stored):
             return missing
-        self.remove()
-        with suppress(FileNotFoundError):
-            self._site.get_failed_dir(self._ref).rename(self._site.work_dir / generate_trash_name())
-        self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.directory.mkdir(mode=0o700)
-        placed = _Placed(plan, {}, [])
-        self._get_job_dir(plan).mkdir(parents=True, exist_ok=True)
-        missing = self._place(inner, "files", _get_nesting(entry.path for entry in inner), placed)
+        self._create_directory()
+        placed, nesting = _Placed(plan, {}, []), _get_nesting(entry.path for entry in inner)
+        if not plan.project_dir:
+            _create_directories(f"{self._path}/files/{nesting}")
+        missing = self._place(inner, "files", nesting, placed)
         missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}, placed.linked))
         if plan.support:
-            (self.directory / "support/inputs").write_text(json.dumps([entry.path for entry in plan.inputs]))
-            (self.directory / "results").mkdir()
+            write_new_file(f"{self._path}/support/inputs", json.dumps([entry.path for entry in plan.inputs]).encode())
+            os.mkdir(f"{self._path}/results")
         outputs = PathPatterns(plan.outputs)
         for entry in plan.inputs:
             path = posixpath.join(plan.project_dir, entry.path)
             if path.startswith("/") and entry.kind == "file" and entry.path not in outputs:
                 placed.signatures[path] = _get_version(path)
         for entry in _list_delivered(plan):  # Another run may have delivered its own file to that path.
-            with open_resolved_file(Path(plan.project_dir, entry.path).resolve()) as file:
-                if self._store.digests.get_digest(file.fileno()) != entry.digest:
+            with open_resolved_fd(Path(plan.project_dir, entry.path).resolve()) as file:
+                if self._store.digests.get_digest(file) != entry.digest:
                     raise DigestMismatchError(f"{entry.path} keeps changing in the workflow's directory")
         names = [entry.path for entry in inner]
-        names += (str(self.directory.absolute() / "support" / entry.path) for entry in plan.support)
-        self._site.get_input_list(self._ref).write_bytes(os.fsencode("".join(f"{name}\0" for name in names)))
+        names += (f"{self._path}/support/{entry.path}" for entry in plan.support)
+        write_new_file(f"{self._path}/inputs", os.fsencode("\0".join([*names, ""])))
         if not plan.project_dir:
-            (self.directory / "oldest").touch()
-            os.utime(self.directory / "oldest", (1, 1))
-        self._write("plan", placed)
+            write_new_file(f"{self._path}/oldest", b"")
+            os.utime(f"{self._path}/oldest", (1, 1))
+        write_new_file(f"{self._path}/plan", json.dumps(placed).encode())  # An incomplete plan counts as missing.
         return missing
+
+    def _create_directory(self) -> None:
+        try:
+            os.mkdir(self._path, 0o700)
+        except (FileExistsError, FileNotFoundError):
+            self.remove()
+            self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            os.mkdir(self._path, 0o700)
+        with suppress(FileNotFoundError):
+            os.rename(self._site.get_failed_dir(self._ref), f"{self._path}/failed")
 
     def _place(self, entries: Sequence[Entry], root: str, nesting: str, placed: _Placed) -> set[str]:
         """Create entries below a subdirectory, and return the keys of those whose content turned out to be missing."""
-        paths, base, missing = _locate(entries, nesting), self.directory / root, set[str]()
+        paths, base, missing = _locate(entries, nesting), f"{self._path}/{root}", set[str]()
         outputs = PathPatterns((*placed.plan.outputs, *placed.plan.writable))
-        for parent in sorted({posixpath.dirname(name) for name in paths}):
-            (base / parent).mkdir(parents=True, exist_ok=True)
+        for parent in sorted({name.rpartition("/")[0] for name in paths}):
+            _create_directories(f"{base}/{parent}")
         linked = set[tuple[str, int, int]]()  # Programs such as `tar` and `cp -a` would notice two links to one file.
         for name, entry in sorted(paths.items()):
             raise_if_cancelled()
-            path, mode = base / name, "copy" if entry.path in outputs else placed.plan.input_mode
+            path, mode = f"{base}/{name}", "copy" if entry.path in outputs else placed.plan.input_mode
             if entry.kind == "directory":
-                path.mkdir(exist_ok=True)
+                _create_directories(path)
             elif entry.kind == "link" or mode == "symlink":
-                path.symlink_to(entry.target or entry.source or self._store.get_path(entry.key).absolute())
+                os.symlink(entry.target or entry.source or self._store.get_path(entry.key).absolute(), path)
             else:
                 file = (entry.digest, entry.mode, entry.mtime_ns)
                 try:
                     if self._store.check_out(entry, path, may_link=mode == "link" and file not in linked):
                         linked.add(file)
                         (self.directory / "linked").mkdir(exist_ok=True)
-                        self._store.link(path, self.directory / f"linked/{len(placed.linked)}")
+                        self._store.link(Path(path), self.directory / f"linked/{len(placed.linked)}")
                         placed.linked.append(f"{root}/{name}")
                 except FileNotFoundError as error:
                     if entry.source:
@@ -248,11 +265,11 @@ class Workspace:
                 except OSError as error:
                     raise (OSError(error.errno, error.strerror, entry.path) if error.errno else error) from None
             if entry.kind == "file":
-                placed.signatures[entry.path] = get_signature(path.stat())
+                placed.signatures[entry.path] = get_signature(os.stat(path))
         for name, entry in sorted(paths.items(), reverse=True):
             if entry.kind == "directory":
-                (base / name).chmod(entry.mode | 0o700)
-                os.utime(base / name, ns=(entry.mtime_ns, entry.mtime_ns))
+                os.chmod(f"{base}/{name}", entry.mode | 0o700)
+                os.utime(f"{base}/{name}", ns=(entry.mtime_ns, entry.mtime_ns))
         return missing
 
     def list_inputs(self) -> Sequence[Entry]:
@@ -270,43 +287,45 @@ class Workspace:
         if placed is None:
             raise TaskFailedError(FailureCause.LOST, "the job's directory was deleted before its outputs were stored")
         try:
-            fields, origins = json.loads((self.directory / "outputs").read_bytes())
+            fields, origins = self._read("outputs")
             collected = CollectedOutputs.from_json(fields)
         except (FileNotFoundError, ValueError):
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
-            scan.check_shared_inputs(self._real_dir / "linked")
-            collected, origins = scan.run(self.directory / "results"), scan.origins
+            scan.check_shared_inputs(f"{self._real_dir}/linked")
+            collected, origins = scan.run(f"{self._real_dir}/results"), scan.origins
             self._check_for_purge(placed.plan, collected)
-            self._write("outputs", (collected, origins))
+            if origins:
+                with open_directory(self._path) as dir_fd:
+                    write_atomically(dir_fd, "outputs", json.dumps((collected, origins)).encode())
         files = {entry.key: entry for entry in collected.entries if entry.kind == "file"}
         for entry in files.values():
             raise_if_cancelled()
-            self._store_output(entry, Path(origins[entry.path]), is_own=not placed.plan.project_dir)
+            self._store_output(entry, origins[entry.path], is_own=not placed.plan.project_dir)
         self._store.sync(files)
         return collected
 
     def _check_for_purge(self, plan: WorkspacePlan, collected: CollectedOutputs) -> None:
         """Raise `TaskFailedError` if a purge by age has been here, unless all of the job's files are known to exist."""
-        if plan.project_dir or os.path.lexists(self.directory / "oldest"):
+        if plan.project_dir or os.path.lexists(f"{self._path}/oldest"):
             return
         job_dir, files = self._get_job_dir(plan), {entry.path for entry in collected.entries if entry.kind == "file"}
-        if lost := [e.path for e in plan.inputs if e.path[0] != "/" and not os.path.lexists(job_dir / e.path)]:
+        if lost := [e.path for e in plan.inputs if e.path[0] != "/" and not os.path.lexists(f"{job_dir}/{e.path}")]:
             message = f"a purge of the file system has deleted the job's input {format_names(lost)}"
             raise TaskFailedError(FailureCause.LOST, message)
         if unknown := [name for name in plan.outputs or ["its directory"] if name not in files]:
             message = f"a purge of the file system ran during the job, and may have deleted files in {unknown[0]}"
             raise TaskFailedError(FailureCause.LOST, message)
 
-    def _store_output(self, entry: Entry, path: Path, *, is_own: bool) -> None:
-        is_movable = is_own and str(path).startswith(f"{self._real_dir}/") and os.access(path.parent, os.W_OK)
+    def _store_output(self, entry: Entry, path: str, *, is_own: bool) -> None:
+        is_movable = is_own and path.startswith(f"{self._real_dir}/") and os.access(path.rpartition("/")[0], os.W_OK)
         try:
-            if is_movable and path.lstat().st_nlink == 1:
+            if is_movable and os.lstat(path).st_nlink == 1:
                 self._store.adopt(entry.key, path)
                 return
             with suppress(FileNotFoundError), self._store.open(entry.key):
                 return
-            with open_resolved_file(path) as file:
-                self._store.add_copy(entry, file.fileno())
+            with open_resolved_fd(path) as file:
+                self._store.add_copy(entry, file)
         except FileNotFoundError:
             if self._store.find_missing([entry.key]):
                 message = f"the output {entry.path} was deleted before it was stored"
@@ -316,10 +335,10 @@ class Workspace:
         """Keep what a failed job has written in a private directory, and read the ends of the files in `tails`."""
         if (placed := self._read_plan()) is None or placed.plan.project_dir:
             return FailedOutputs()
-        job_dir, kept_dir = self._get_job_dir(placed.plan), self._site.get_failed_dir(self._ref)
+        job_dir, kept_dir = Path(self._get_job_dir(placed.plan)), self._site.get_failed_dir(self._ref)
         sizes = {
             name: stats.st_size
-            for name, stats in _walk(job_dir, "", is_lenient=True)
+            for name, stats in _walk(job_dir, is_lenient=True)
             if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files
             if get_signature(stats).split()[:3] != placed.signatures.get(name, "").split()[:3]
         }
@@ -344,30 +363,26 @@ class Workspace:
 
     def remove(self) -> None:
         """Remove the directory, which may hold millions of files."""
-        if os.path.lexists(self.directory):
-            linked = placed.linked if (placed := self._read_plan()) else []
-            for name in (*linked, *(f"linked/{number}" for number in range(len(linked)))):
-                if (path := self._real_dir / name).resolve() == path:
+        if os.access(f"{self._path}/linked", os.F_OK) and (placed := self._read_plan()):
+            for name in (*placed.linked, *(f"linked/{number}" for number in range(len(placed.linked)))):
+                if (path := Path(self._real_dir, name)).resolve() == path:
                     self._store.unlink(path)
-            move_to_trash(self._site.work_dir, self.directory.name)
-            empty_trash(self._site.work_dir, lambda: None)
+        remove_tree(self._path)
 
     @cached_property
-    def _real_dir(self) -> Path:
-        return self.directory.resolve()
+    def _real_dir(self) -> str:
+        return os.path.realpath(self._path)
 
-    def _get_job_dir(self, plan: WorkspacePlan) -> Path:
-        if plan.project_dir:
-            return Path(plan.project_dir)
-        return self._real_dir / "files" / _get_nesting(entry.path for entry in plan.inputs)
+    def _get_job_dir(self, plan: WorkspacePlan) -> str:
+        return plan.project_dir or f"{self._real_dir}/files/{_get_nesting(entry.path for entry in plan.inputs)}"[:-1]
 
-    def _write(self, name: str, value: object) -> None:
-        with open_directory(self.directory) as dir_fd:
-            write_atomically(dir_fd, name, json.dumps(value).encode())
+    def _read(self, name: str) -> Any:
+        with open_regular_fd(f"{self._path}/{name}") as descriptor:
+            return json.loads(b"".join(read_chunks(descriptor)))
 
     def _read_plan(self) -> _Placed | None:
         try:
-            plan, signatures, linked = json.loads((self.directory / "plan").read_bytes())
+            plan, signatures, linked = self._read("plan")
             return _Placed(WorkspacePlan.from_json(plan), signatures, linked)
         except (FileNotFoundError, ValueError, TypeError):
             return None
@@ -376,7 +391,7 @@ class Workspace:
 class _OutputScan:
     """Compares a job's directory with what was placed there. `origins` has the real path of each output file."""
 
-    def __init__(self, placed: _Placed, job_dir: Path, store: DirectoryStore) -> None:
+    def __init__(self, placed: _Placed, job_dir: str, store: DirectoryStore) -> None:
         self._placed, self._plan, self._store = placed, placed.plan, store
         self._job_dir = job_dir
         self._inputs = {entry.path: entry for entry in placed.plan.inputs}
@@ -387,14 +402,14 @@ class _OutputScan:
         self._discarded: list[str] = []
         self.origins: dict[str, str] = {}
 
-    def check_shared_inputs(self, linked_dir: Path) -> None:
+    def check_shared_inputs(self, linked_dir: str) -> None:
         """Raise `TaskFailedError` if an input has changed that other jobs, which may have written to it, use too."""
         root = f"files/{_get_nesting(self._inputs)}"
         for number, name in enumerate(self._placed.linked):
             entry = self._inputs.get(posixpath.relpath(name, root))
             with suppress(FileNotFoundError):
                 if entry is not None:
-                    self._check_link(entry, linked_dir / str(number))
+                    self._check_link(entry, Path(linked_dir, str(number)))
         for entry in _list_delivered(self._plan):
             path = posixpath.join(self._plan.project_dir, entry.path)
             if entry.path not in self._outputs and _get_version(path) not in (self._placed.signatures[path], "missing"):
@@ -418,21 +433,22 @@ class _OutputScan:
                 "does that, give it `input_mode: copy`",
             )
 
-    def run(self, results_dir: Path) -> CollectedOutputs:
+    def run(self, results_dir: str) -> CollectedOutputs:
         if self._plan.project_dir:
             self._scan_project()
         else:
             self._scan_private_dir()
-        for pattern in (pattern for pattern in self._plan.outputs if pattern not in self._plan.optional):
-            if not any(entry.kind != "removed" and is_selected(entry.path, pattern) for entry in self._entries):
+        found, optional = Manifest(self._entries), {*self._plan.optional}
+        for pattern in self._plan.outputs:
+            if pattern not in optional and not found.select(pattern):
                 raise TaskFailedError(
                     FailureCause.ERROR, f"the command succeeded, but its output {pattern} does not exist"
                 )
         # A directory that is an output replaces an earlier one as a whole.
         directories = {entry.path for entry in self._entries if entry.kind == "directory" and self._plan.outputs}
         self._entries += [Entry(name, "removed") for name in directories if posixpath.dirname(name) not in directories]
-        for name, stats in _walk(results_dir, "") if results_dir.is_dir() else ():
-            self._add(name, results_dir.resolve() / name, stats)
+        for name, stats in _walk(results_dir) if os.path.isdir(results_dir) else ():
+            self._add(name, f"{results_dir}/{name}", stats)
         changed = [
             name
             for name, version in self._placed.signatures.items()
@@ -449,30 +465,32 @@ class _OutputScan:
     def _scan_project(self) -> None:
         for pattern in self._plan.outputs:
             for name in (".", *reversed([*iter_parents(pattern)])):
-                _refresh(self._job_dir / name)
-        for name, path, stats in iter_project_files(self._job_dir, self._plan.outputs):
+                _refresh(f"{self._job_dir}/{name}")
+        for name, path, stats in iter_project_files(Path(self._job_dir), self._plan.outputs):
             self._add(name, path, _refresh(path) or stats)
         self._entries = [entry._replace(is_in_project=True) for entry in self._entries]
 
     def _scan_private_dir(self) -> None:
-        found = dict(_walk(self._job_dir, "", is_lenient=bool(self._plan.outputs), outputs=self._outputs))
-        found |= {name: _refresh(self._job_dir / name) or found[name] for name in found.keys() & self._inputs.keys()}
+        found = dict(_walk(self._job_dir, is_lenient=bool(self._plan.outputs), outputs=self._outputs))
+        found |= {
+            name: _refresh(f"{self._job_dir}/{name}") or found[name] for name in found.keys() & self._inputs.keys()
+        }
         downloads = _list_downloads(self._plan.inputs).difference(self._plan.outputs)
         for name, stats in found.items():
             if name in self._outputs and name not in downloads:
-                self._add(name, self._job_dir / name, stats)
+                self._add(name, f"{self._job_dir}/{name}", stats)
             elif name in self._inputs:
                 self._check_input(self._inputs[name], stats)
             elif name in self._plan.inline_files:
                 continue
             elif not self._plan.outputs:
-                self._add(name, self._job_dir / name, stats)
+                self._add(name, f"{self._job_dir}/{name}", stats)
             elif not stat.S_ISDIR(stats.st_mode):
                 self._discarded.append(name)
         for name, entry in self._inputs.items():
             if name.startswith("../") and entry.kind == "file":
                 with suppress(FileNotFoundError):
-                    self._check_input(entry, (self._job_dir / name).lstat())
+                    self._check_input(entry, os.lstat(f"{self._job_dir}/{name}"))
             elif name not in found and is_inner_path(name) and (not self._plan.outputs or name in self._outputs):
                 self._entries.append(Entry(name, "removed"))
         if not self._plan.outputs:  # A directory that only leads to inputs was not created by the job.
@@ -484,14 +502,16 @@ class _OutputScan:
         is_output = not self._plan.outputs and entry.task >= 0
         if not self._is_modified(entry, stats):
             if is_output and _is_touched(entry, stats) and entry.kind == "file" and stat.S_ISREG(stats.st_mode):
-                self._add(entry.path, self._job_dir / entry.path, stats)
+                self._add(entry.path, f"{self._job_dir}/{entry.path}", stats)
             return
         if not is_output or (self._plan.input_mode == "symlink" and stat.S_ISLNK(stats.st_mode)):
             raise _build_modified_error(entry, may_copy=is_output)
-        self._add(entry.path, self._job_dir / entry.path, stats)
+        self._add(entry.path, f"{self._job_dir}/{entry.path}", stats)
 
     def _is_modified(self, entry: Entry, stats: os.stat_result) -> bool:
-        path = self._job_dir / entry.path
+        if get_signature(stats) == self._placed.signatures.get(entry.path):
+            return False
+        path = Path(self._job_dir, entry.path)
         if entry.kind != "file":
             is_same = stat.S_ISDIR(stats.st_mode) if entry.kind == "directory" else stat.S_ISLNK(stats.st_mode)
             return not is_same or (entry.kind == "link" and str(path.readlink()) != str(Path(entry.target)))
@@ -499,30 +519,27 @@ class _OutputScan:
             path = path.resolve()
             if path != Path(entry.source or self._store.get_path(entry.key)).resolve() or not path.exists():
                 return True
-            stats = path.lstat()
-        if get_signature(stats) == self._placed.signatures.get(entry.path):
-            return False
+            if get_signature(stats := path.lstat()) == self._placed.signatures.get(entry.path):
+                return False
         return not stat.S_ISREG(stats.st_mode) or stats.st_size != entry.size_bytes or self._hash(path) != entry.digest
 
-    def _hash(self, path: Path) -> str:
+    def _hash(self, path: Path | str) -> str:
         if not self._plan.project_dir and not os.access(path, os.R_OK):
-            path.chmod(path.stat().st_mode | 0o400)
-        with open_resolved_file(path) as file:
-            return self._store.digests.get_digest(file.fileno(), is_final=not self._plan.project_dir)
+            os.chmod(path, os.stat(path).st_mode | 0o400)
+        with open_resolved_fd(path) as file:
+            return self._store.digests.get_digest(file, is_final=not self._plan.project_dir)
 
-    def _add(self, name: str, path: Path, stats: os.stat_result) -> None:
+    def _add(self, name: str, path: Path | str, stats: os.stat_result) -> None:
         entry = Entry(name, "directory", stats.st_mode & 0o777, stats.st_mtime_ns)
         if stat.S_ISDIR(stats.st_mode):
             self._entries.append(entry)
         elif stat.S_ISREG(stats.st_mode):
             tag = hashlib.sha256(os.fsencode(name)).hexdigest()[:16] if name in self._temporary else ""
             digest, mode = self._hash(path), entry.mode | 0o400
-            self._entries.append(
-                entry._replace(kind="file", mode=mode, size_bytes=stats.st_size, digest=digest, tag=tag)
-            )
+            self._entries.append(Entry(name, "file", mode, entry.mtime_ns, stats.st_size, digest, tag=tag))
             self.origins[name] = str(path)
         elif stat.S_ISLNK(stats.st_mode):
-            self._add_link(Entry(name, "link", target=str(path.readlink())), path)
+            self._add_link(Entry(name, "link", target=str(Path(path).readlink())), Path(path))
         else:
             self._reject(name, "is a pipe, a socket or a device; make the job remove it")
 
@@ -542,7 +559,7 @@ class _OutputScan:
             return
         self._followed.append(target)
         self._add(link.path, target, target.lstat())
-        for name, stats in _walk(target, "") if target.is_dir() else ():
+        for name, stats in _walk(target) if target.is_dir() else ():
             child = target / name  # A source directory may contain more than the job got, such as Warrener's keys.
             if self._is_own(child.parent if stat.S_ISLNK(stats.st_mode) else child):
                 self._add(f"{link.path}/{name}", child, stats)
@@ -555,7 +572,7 @@ class _OutputScan:
     @cached_property
     def _root(self) -> Path:
         depth = 0 if self._plan.project_dir else _get_nesting(self._inputs).count("/")
-        return (self._job_dir, *self._job_dir.parents)[depth]
+        return Path(self._job_dir.removesuffix("/.job" * depth))
 
     @cached_property
     def _input_paths(self) -> set[str]:
@@ -591,27 +608,28 @@ def iter_project_files(directory: Path, patterns: Iterable[str]) -> Iterator[tup
                 path = match.parent.resolve() / match.name
                 yield name, path, path.lstat()
                 if stat.S_ISDIR(path.lstat().st_mode):
-                    yield from ((f"{name}/{child}", path / child, stats) for child, stats in _walk(path, ""))
+                    yield from ((f"{name}/{child}", path / child, stats) for child, stats in _walk(path))
 
 
 def _walk(
-    root: Path, start: str, *, is_lenient: bool = False, outputs: PathPatterns | None = None
+    root: Path | str, *, is_lenient: bool = False, outputs: PathPatterns | None = None
 ) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the relative path and status of everything in a directory, without following symbolic links.
 
     With `is_lenient`, a directory that cannot be read is left out, unless it has `outputs`.
     """
-    pending = [start]
+    pending = [""]
     while pending:
         raise_if_cancelled()
         current = pending.pop()
-        if current.count("/") >= _MAX_DEPTH or (not current and root.is_symlink()):
+        if current.count("/") >= _MAX_DEPTH or (not current and os.path.islink(root)):
             if not is_lenient or (outputs is not None and outputs.overlaps(current)) or not current:
-                raise OSError(f"{current[:200] or root.name} is a link, or is more than {_MAX_DEPTH} levels deep")
+                raise OSError(f"{current[:200] or Path(root).name} is a link, or is more than {_MAX_DEPTH} levels deep")
             continue
         try:
-            with os.scandir(root / current) as children:
-                found = [(posixpath.join(current, child.name), child.stat(follow_symlinks=False)) for child in children]
+            with os.scandir(f"{root}/{current}") as children:
+                prefix = current and f"{current}/"
+                found = [(prefix + child.name, child.stat(follow_symlinks=False)) for child in children]
         except OSError:
             if not is_lenient or (outputs is not None and outputs.overlaps(current)):
                 raise
@@ -620,7 +638,17 @@ def _walk(
         yield from found
 
 
-def _refresh(path: Path) -> os.stat_result | None:
+def _create_directories(path: str) -> None:
+    try:
+        os.mkdir(path)
+    except FileExistsError:
+        if not stat.S_ISDIR(os.lstat(path).st_mode):
+            raise
+    except FileNotFoundError:
+        os.makedirs(path)
+
+
+def _refresh(path: Path | str) -> os.stat_result | None:
     """Return the current status of a file or directory, or None if it cannot be opened.
 
     A job may have run on another node. NFS caches the status of what this host has seen before, including the absence
@@ -651,7 +679,7 @@ def _is_touched(entry: Entry, stats: os.stat_result) -> bool:
 def _get_version(path: str) -> str:
     """Return text that changes when a file is modified or replaced, but not when it gets a new link or mode."""
     try:
-        return get_signature(Path(path).stat()).rpartition(" ")[0]
+        return get_signature(os.stat(path)).rpartition(" ")[0]
     except OSError:
         return "missing"
 

@@ -18,8 +18,8 @@ import os
 import secrets
 import stat
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from io import BufferedReader
+from contextlib import contextmanager, suppress
+from io import BufferedReader, BufferedWriter, FileIO
 from pathlib import Path, PurePosixPath
 from typing import IO, BinaryIO
 
@@ -32,19 +32,21 @@ _APPEND_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NO
 _WRITE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def open_directory_fd(directory: Path | str, *, parent_fd: int | None = None) -> int:
-    """Open a directory and return its descriptor. Raises `OSError` for a symlink or any other non-directory."""
-    return os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent_fd)
+class Descriptor(int):
+    """A file descriptor that `with` closes. It needs none of the system calls with which a file object starts."""
+
+    __slots__ = ()
+
+    def __enter__(self) -> int:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        os.close(self)
 
 
-@contextmanager
-def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> Iterator[int]:
-    """Yield a descriptor from `open_directory_fd`, and close it on exit."""
-    descriptor = open_directory_fd(directory, parent_fd=parent_fd)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
+def open_directory(directory: Path | str, *, parent_fd: int | None = None) -> Descriptor:
+    """Open a directory. Raises `OSError` for a symlink or any other non-directory."""
+    return Descriptor(os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent_fd))
 
 
 def split_relative_path(name: str) -> Sequence[str]:
@@ -61,25 +63,23 @@ def split_relative_path(name: str) -> Sequence[str]:
     return path.parts
 
 
-@contextmanager
-def open_parent(directory: Path, name: str, *, create: bool = False) -> Iterator[int]:
-    """Yield a descriptor of the parent directory of a relative path, optionally creating missing directories.
+def open_parent(directory: Path, name: str, *, create: bool = False) -> Descriptor:
+    """Open the parent directory of a relative path, optionally creating missing directories.
 
     Raises:
         OSError: If a directory on the path is a symlink or cannot be opened.
     """
     parts = split_relative_path(name)
-    if create:
+    if create and not os.access(directory, os.F_OK):
         directory.mkdir(parents=True, exist_ok=True)
-    with ExitStack() as stack:
-        dir_fd = stack.enter_context(open_directory(directory))
-        for part in parts[:-1]:
+    current = open_directory(directory)
+    for part in parts[:-1]:
+        with current as dir_fd:
             if create:
                 with suppress(FileExistsError):
                     os.mkdir(part, dir_fd=dir_fd)
-            dir_fd = open_directory_fd(part, parent_fd=dir_fd)
-            stack.callback(os.close, dir_fd)
-        yield dir_fd
+            current = open_directory(part, parent_fd=dir_fd)
+    return current
 
 
 def get_filesystem_time_s(directory: Path | int) -> float:
@@ -99,26 +99,40 @@ def get_filesystem_time_s(directory: Path | int) -> float:
     return os.stat(directory).st_ctime  # noqa: PTH116 - the argument may be a descriptor
 
 
-def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> BufferedReader:
+def open_regular_fd(path: Path | str, *, dir_fd: int | None = None) -> Descriptor:
     """Open a regular file for reading. Raises `OSError`, without blocking, for a symlink or any other file type."""
     descriptor = os.open(path, _READ_FLAGS, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
         raise OSError(errno.EINVAL, "it is not a file", str(path))
-    return os.fdopen(descriptor, "rb")
+    return Descriptor(descriptor)
 
 
-def open_resolved_file(path: Path) -> BufferedReader:
+def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> BufferedReader:
+    """Return the result of `open_regular_fd` as a file object."""
+    return BufferedReader(FileIO(open_regular_fd(path, dir_fd=dir_fd)))
+
+
+def open_resolved_fd(path: Path | str) -> Descriptor:
     """Open a regular file by an absolute path. Raises `OSError` if any part of the path is a symlink.
 
     This keeps a check of a resolved path valid even if someone replaces one of its directories.
     """
-    with ExitStack() as stack:
+    *parts, name = os.fspath(path).split("/")
+    flags, descriptors = _DIRECTORY_FLAGS | system.O_SEARCH, list[int]()
+    try:
         dir_fd = None
-        for part in path.parent.parts:
-            dir_fd = os.open(part, _DIRECTORY_FLAGS | system.O_SEARCH, dir_fd=dir_fd)
-            stack.callback(os.close, dir_fd)
-        return open_regular_file(path.name, dir_fd=dir_fd)
+        for part in parts:
+            descriptors.append(dir_fd := os.open(part or ("." if descriptors else "/"), flags, dir_fd=dir_fd))
+        return open_regular_fd(name, dir_fd=dir_fd)
+    finally:
+        for dir_fd in descriptors:
+            os.close(dir_fd)
+
+
+def open_resolved_file(path: Path) -> BufferedReader:
+    """Return the result of `open_resolved_fd` as a file object."""
+    return BufferedReader(FileIO(open_resolved_fd(path)))
 
 
 def read_regular_file(path: Path | str, max_bytes: int, *, dir_fd: int | None = None) -> bytes:
@@ -139,9 +153,13 @@ def open_for_append(name: Path | str, *, dir_fd: int | None = None) -> int:
     return descriptor
 
 
-def create_new_file(name: str, *, dir_fd: int, mode: int = 0o600) -> int:
-    """Create a file and open it for writing. Raises `OSError` if anything already has its name."""
-    return os.open(name, _WRITE_FLAGS, mode, dir_fd=dir_fd)
+def write_new_file(name: str, data: bytes, *, dir_fd: int | None = None, sync: bool = False) -> None:
+    """Create a file that has no readers yet. Raises `OSError` on failure, or if anything already has its name."""
+    with Descriptor(os.open(name, _WRITE_FLAGS, 0o600, dir_fd=dir_fd)) as descriptor:
+        while data:
+            data = data[os.write(descriptor, data) :]
+        if sync:
+            os.fsync(descriptor)
 
 
 def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, sync: bool = False) -> None:
@@ -157,9 +175,9 @@ def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, 
 def open_atomic_writer(dir_fd: int, name: str, *, mode: int = 0o600) -> Iterator[BinaryIO]:
     """Yield a temporary file, and atomically rename it to `name` if the block exits without an error."""
     temp_name = f".{secrets.token_hex(8)}.warrener-new"  # Not derived from `name`, which may already be very long.
-    descriptor = create_new_file(temp_name, dir_fd=dir_fd, mode=mode)
+    descriptor = os.open(temp_name, _WRITE_FLAGS, mode, dir_fd=dir_fd)
     try:
-        with os.fdopen(descriptor, "wb") as file:
+        with BufferedWriter(FileIO(descriptor, "w")) as file:
             yield file
         os.rename(temp_name, name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
     except BaseException:

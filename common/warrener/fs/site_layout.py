@@ -41,7 +41,7 @@ class SiteLayout:
     """The URL at which runs keep their files instead of `stores_dir`. The directories may then be private to a host."""
 
     def get_run_dir(self, run: RunId, project: str = DEFAULT_PROJECT) -> Path:
-        return self.runs_dir / run if project == DEFAULT_PROJECT else self.runs_dir / project / run
+        return self.root / (f"runs/{run}" if project == DEFAULT_PROJECT else f"runs/{project}/{run}")
 
     @property
     def runs_dir(self) -> Path:
@@ -62,10 +62,10 @@ class SiteLayout:
         return self.code_dir / project / digest
 
     def get_attempt_work_dir(self, ref: AttemptRef) -> Path:
-        return self.work_dir / ref.file_name
+        return self.root / f"work/{ref.file_name}"
 
     def get_input_list(self, ref: AttemptRef) -> Path:
-        return self.get_attempt_work_dir(ref) / "inputs"
+        return self.root / f"work/{ref.file_name}/inputs"
 
     def get_trace(self, ref: AttemptRef, step: str) -> Path:
         return self.get_attempt_work_dir(ref) / f"trace.{step}"
@@ -83,7 +83,7 @@ class SiteLayout:
         return self.root / "failed"
 
     def get_failed_dir(self, ref: AttemptRef) -> Path:
-        return self.failed_dir / ref.run / str(ref.n)
+        return self.root / f"failed/{ref.run}/{ref.n}"
 
     @property
     def owners_dir(self) -> Path:

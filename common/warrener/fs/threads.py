@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
+from functools import partial
 from typing import ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
-_cancelled: ContextVar[threading.Event | None] = ContextVar("cancelled", default=None)
+_cancelled: ContextVar[list[bool] | None] = ContextVar("cancelled", default=None)
 _STEP_BATCH_S = 0.02
 """Short steps are run together for this long, because switching threads costs more than they do."""
 
@@ -23,18 +23,15 @@ async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs)
     This prevents the caller from closing a descriptor or removing a file that the thread is still using, so long work
     must call `raise_if_cancelled` regularly. Use `acquire_in_thread` for resources that must be released.
     """
-    cancelled = threading.Event()
-
-    def run() -> T:
-        _cancelled.set(cancelled)
-        return func(*args, **kwargs)
-
-    return await await_uninterruptibly(asyncio.ensure_future(asyncio.to_thread(run)), cancelled.set)
+    cancelled, context = list[bool](), copy_context()
+    context.run(_cancelled.set, cancelled)
+    future = asyncio.get_running_loop().run_in_executor(None, context.run, partial(func, *args, **kwargs))
+    return await await_uninterruptibly(future, partial(cancelled.append, True))
 
 
 def raise_if_cancelled() -> None:
     """Raise `asyncio.CancelledError` in a function of `run_in_thread` whose caller has been cancelled."""
-    if (cancelled := _cancelled.get()) is not None and cancelled.is_set():
+    if _cancelled.get():
         raise asyncio.CancelledError
 
 

@@ -2,7 +2,7 @@
 
 Such a tree may contain symlinks, mount points, millions of files, or arbitrarily deep nesting. All operations use
 directory descriptors, so a path cannot be redirected. Symlinks are removed and never followed, and mount points are
-left alone. Removal keeps only two levels open at a time: deeper directories are first moved up.
+left alone. Removal keeps only a few levels open at a time: deeper directories are first moved up.
 
 Removal has two steps. `move_to_trash` atomically renames a directory within its parent. `empty_trash` then deletes its
 content, and can be interrupted and resumed later.
@@ -10,17 +10,18 @@ content, and can be interrupted and resumed later.
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from warrener.core import system
-from warrener.fs.safe_io import open_directory
+from warrener.fs.safe_io import Descriptor, open_directory
 
 TRASH_PREFIX: Final = ".trash-"
 """The name prefix of entries that have been moved to the trash."""
@@ -28,6 +29,7 @@ _MAX_DEPTH: Final = 100
 """The maximum depth that is measured. A job could nest directories deeply enough to exhaust file descriptors."""
 _PATH_HANDLE_FLAGS: Final = system.O_SEARCH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _OWNER_RWX: Final = 0o700
+_MAX_OPEN_LEVELS: Final = 4
 
 FileCallback = Callable[[], None]
 """Called once for each file. It may block to throttle the work, or raise an exception to abort it."""
@@ -95,64 +97,58 @@ def empty_trash(directory: Path, on_file: FileCallback) -> int:
     with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
         # the argument is a descriptor
         for name in [name for name in os.listdir(parent_fd) if name.startswith(TRASH_PREFIX)]:  # noqa: PTH208
-            failures += not _remove_tree(parent_fd, name, on_file)
+            if not _try_unlink(parent_fd, name):
+                _remove_directory((parent_fd,), name, on_file)
+                failures += os.path.lexists(directory / name)
     return failures
 
 
-def _remove_tree(parent_fd: int, name: str, on_file: FileCallback) -> bool:
-    """Remove a file or a directory tree, and return whether that succeeded."""
-    if _try_unlink(parent_fd, name):
-        return True
+def remove_tree(path: str) -> None:
+    """Move a directory to the trash and remove it, without listing its siblings. Raises `OSError` if it cannot move."""
+    directory, _, name = path.rpartition("/")
+    with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
+        os.rename(name, trashed := generate_trash_name(), src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
+        _remove_directory((parent_fd,), trashed, lambda: None)
+
+
+def _remove_directory(parents: tuple[int, ...], name: str, on_file: FileCallback) -> bool:
+    """Remove as much as possible of a directory in the last of `parents`, and return whether anything changed."""
+    changed = False
     with suppress(OSError):
-        with _open_for_removal(parent_fd, name) as top_fd:
-            while _remove_entries(top_fd, on_file):
-                pass
+        while not _remove_if_empty(parents[-1], name):
+            with _open_for_removal(parents[-1], name) as dir_fd:
+                if len(parents) > _MAX_OPEN_LEVELS:  # A later pass over the top directory removes it.
+                    os.rename(name, secrets.token_hex(8), src_dir_fd=parents[-1], dst_dir_fd=parents[1])
+                    break
+                if not _remove_entries((*parents, dir_fd), on_file):
+                    return changed
+            changed = True
+        return True
+    return changed
+
+
+def _remove_entries(parents: tuple[int, ...], on_file: FileCallback) -> bool:
+    """Make one removal pass over the last of `parents`, and return whether it made progress."""
+    changed = False
+    with os.scandir(parents[-1]) as entries:
+        for entry in entries:
+            on_file()
+            is_tree = entry.is_dir(follow_symlinks=False)
+            changed |= (
+                _remove_directory(parents, entry.name, on_file) if is_tree else _try_unlink(parents[-1], entry.name)
+            )
+    return changed
+
+
+def _remove_if_empty(parent_fd: int, name: str) -> bool:
+    """Return whether a directory was removed. For a mount point, empty or not, rmdir(2) raises `OSError` with EBUSY."""
+    try:
         os.rmdir(name, dir_fd=parent_fd)
-        return True
-    return False
-
-
-def _remove_entries(top_fd: int, on_file: FileCallback) -> bool:
-    """Make one removal pass over a directory, and return whether it made progress."""
-    changed = False
-    with os.scandir(top_fd) as entries:
-        for entry in entries:
-            on_file()
-            changed |= _try_unlink(top_fd, entry.name) or _flatten_directory(top_fd, entry.name, on_file)
-    return changed
-
-
-def _flatten_directory(top_fd: int, name: str, on_file: FileCallback) -> bool:
-    """Remove one subdirectory of `top_fd`, and return whether anything changed.
-
-    Its files are deleted. Its own subdirectories are moved up into `top_fd`, where a later pass removes them.
-    """
-    changed = False
-    with suppress(OSError):
-        with _open_for_removal(top_fd, name) as dir_fd:
-            while _move_entries_out(dir_fd, top_fd, on_file):
-                changed = True
-        os.rmdir(name, dir_fd=top_fd)
-        return True
-    return changed
-
-
-def _move_entries_out(dir_fd: int, top_fd: int, on_file: FileCallback) -> bool:
-    """Delete a directory's files and move its subdirectories to `top_fd`, and return whether anything changed."""
-    changed = False
-    with os.scandir(dir_fd) as entries:
-        for entry in entries:
-            on_file()
-            changed |= _try_unlink(dir_fd, entry.name) or _move_to_top(dir_fd, entry.name, top_fd)
-    return changed
-
-
-def _move_to_top(dir_fd: int, name: str, top_fd: int) -> bool:
-    with suppress(OSError):
-        with _open_for_removal(dir_fd, name):  # Moving a directory requires write permission on it.
-            os.rename(name, secrets.token_hex(8), src_dir_fd=dir_fd, dst_dir_fd=top_fd)
-        return True
-    return False
+    except OSError as error:
+        if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
+            raise
+        return False
+    return True
 
 
 def _try_unlink(dir_fd: int, name: str) -> bool:
@@ -162,21 +158,10 @@ def _try_unlink(dir_fd: int, name: str) -> bool:
     return False
 
 
-@contextmanager
-def _open_for_removal(parent_fd: int, name: str) -> Iterator[int]:
-    """Give the owner full permissions on a directory, and yield its descriptor.
-
-    Raises:
-        OSError: If the entry is a symlink or a mount point.
-    """
-    handle = os.open(name, _PATH_HANDLE_FLAGS, dir_fd=parent_fd)
-    try:
-        if system.get_mount_id(handle) != system.get_mount_id(parent_fd):
-            raise OSError(f"{name} is a mount point")
+def _open_for_removal(parent_fd: int, name: str) -> Descriptor:
+    """Give the owner full permissions on a directory, and open it. Raises `OSError` for a symlink."""
+    with Descriptor(os.open(name, _PATH_HANDLE_FLAGS, dir_fd=parent_fd)) as handle:
         if os.fstat(handle).st_mode & _OWNER_RWX != _OWNER_RWX:
             with suppress(OSError):  # Another user owns the directory. Its current permissions may be sufficient.
                 system.chmod_open_file(handle, _OWNER_RWX)
-        with open_directory(".", parent_fd=handle) as dir_fd:
-            yield dir_fd
-    finally:
-        os.close(handle)
+        return open_directory(".", parent_fd=handle)

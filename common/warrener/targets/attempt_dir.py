@@ -30,13 +30,13 @@ from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system import sync_filesystem
 from warrener.fs.safe_io import (
-    create_new_file,
     get_filesystem_time_s,
     open_directory,
     open_parent,
     open_regular_file,
     read_regular_file,
     write_atomically,
+    write_new_file,
 )
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
@@ -48,10 +48,9 @@ from warrener.targets.processes import (
     kill_leftovers,
     send_signal,
 )
-from warrener.targets.runner import write_all
 
 CHECKPOINT_ENV_VAR = "WARRENER_CHECKPOINT"
-_OUTPUT_FILE = "output.json"
+OUTPUT_FILE = "output.json"
 PROGRESS_FILE = "progress"
 _UNSTARTED_FILE = "unstarted"
 _ATTEMPT_DIR_PATTERN = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
@@ -104,7 +103,8 @@ def write_job_files(directory: Path, files: Mapping[str, str]) -> None:
         TaskFailedError: If a path is invalid or a file cannot be written.
     """
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        if not os.access(directory, os.F_OK):
+            directory.mkdir(parents=True, exist_ok=True)
         with open_directory(directory):  # Reject a symbolic link, even if there are no files.
             for name, text in files.items():
                 _write_inline_file(directory, name, text)
@@ -179,34 +179,34 @@ def create_attempt_dir(
     Raises:
         FencedError: If another worker has become the active one.
     """
-    output = get_output_path(directory)
-    spec_bytes = encode_spec(prepare_checkpoint(job), output, cgroup_dirs) + encode_records(
+    output_dir = get_output_dir(directory)
+    spec_bytes = encode_spec(prepare_checkpoint(job), f"{output_dir}/{OUTPUT_FILE}", cgroup_dirs) + encode_records(
         [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"metadata={metadata}"]
     )
-    if directory.exists():
+    if os.access(directory, os.F_OK):
         if not has_runner(directory):  # The existing spec may be damaged.
             if lease_dir is not None:
                 lease_dir.raise_if_fenced()
-            output.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            _create_private_dir(output_dir)
             _write_file(directory, "spec", spec_bytes, sync=True)
         return False  # Do not rewrite the inline files, because the job may have modified them.
-    write_job_files(Path(job.directory), job.files)
-    create_directories(Path(job.directory), job.subdirectories)
-    new = directory.with_name(f".new-{secrets.token_hex(8)}")
-    for new_dir in (output.parent, new):
+    write_job_files(job_dir := Path(job.directory), job.files)
+    create_directories(job_dir, job.subdirectories)
+    new = f"{os.path.dirname(directory)}/.new-{secrets.token_hex(8)}"
+    for new_dir in (output_dir, new):
         _create_private_dir(new_dir)
     try:
         with open_directory(new) as dir_fd:
             # Not synced, because a reboot invalidates the lease anyway.
-            _create_file(dir_fd, "lease", _encode_lease(job.lease_until_s))
-            _create_file(dir_fd, _UNSTARTED_FILE, b"")
+            write_new_file("lease", _encode_lease(job.lease_until_s), dir_fd=dir_fd)
+            write_new_file(_UNSTARTED_FILE, b"", dir_fd=dir_fd)
             # Everything is in one file, because each sync is slow.
-            _create_file(dir_fd, "spec", spec_bytes, sync=sync)
+            write_new_file("spec", spec_bytes, dir_fd=dir_fd, sync=sync)
             if sync:
                 os.fsync(dir_fd)
         if lease_dir is not None:
             lease_dir.raise_if_fenced()
-        new.rename(directory)  # This fails if the directory exists by now, because it is never empty.
+        os.rename(new, directory)  # This fails if the directory exists by now, because it is never empty.
         if sync:
             with open_directory(directory.parent) as parent_fd:
                 os.fsync(parent_fd)
@@ -255,16 +255,22 @@ def sync_attempt_dirs(directories: Sequence[Path]) -> None:
 
 def get_output_path(directory: Path) -> Path:
     """Return the path of the file to which an attempt's job may write its result."""
-    return directory.parent.with_name("out") / directory.name / _OUTPUT_FILE
+    return Path(get_output_dir(directory), OUTPUT_FILE)
 
 
-def encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
+def get_output_dir(directory: Path) -> str:
+    """Return the directory with the result and progress files of an attempt's job."""
+    *site, _, name = str(directory).rsplit("/", 2)
+    return "/".join((*site, "out", name))
+
+
+def encode_spec(job: Job, output: Path | str, groups: Sequence[Path]) -> bytes:
     """Return the runner's spec for a job, its result file and its cgroups. Raises `OSError` if it contains NUL."""
-    env = {**job.env, "WARRENER_OUTPUT": str(output), "WARRENER_PROGRESS": str(output.with_name(PROGRESS_FILE))}
+    env = {**job.env, "WARRENER_OUTPUT": str(output), "WARRENER_PROGRESS": f"{os.path.dirname(output)}/{PROGRESS_FILE}"}
     records = [
         *(f"argv={argument}" for argument in job.argv),
-        *(f"env={name}={value}" for name, value in env.items()),
-        f"cwd={Path(job.directory).absolute()}",
+        *[f"env={name}={value}" for name, value in env.items()],
+        f"cwd={job.directory if job.directory.is_absolute() else Path(job.directory).absolute()}",
         f"max_log_bytes={job.max_log_bytes}",
         f"grace_s={job.grace_s}",
         f"process_marker={_compute_process_marker(output)}",
@@ -292,16 +298,16 @@ def encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
     return encode_records(records)
 
 
-def _compute_process_marker(output: Path) -> int:
+def _compute_process_marker(output: Path | str) -> int:
     """Derive from an attempt's output path the number that marks its processes, so that they can be found."""
     return int.from_bytes(hashlib.sha256(os.fsencode(output)).digest()[:7], "big")
 
 
 def encode_records(records: Sequence[str]) -> bytes:
     """Encode strings as the NUL-terminated records that the runner reads. Raises `OSError` if one contains NUL."""
-    if any("\0" in record for record in records):
+    if "\0" in "".join(records):
         raise OSError("the command or environment contains a NUL character, which cannot be passed to a process")
-    return b"".join(os.fsencode(record) + b"\0" for record in records)
+    return os.fsencode("\0".join([*records, ""]))
 
 
 @contextlib.contextmanager
@@ -429,7 +435,7 @@ def has_runner(directory: Path) -> bool:
 
     A job can delete the `runner` file, so only the `unstarted` file or a missing directory proves that none has.
     """
-    return os.path.lexists(directory / "runner") or _may_have_started(directory)
+    return os.path.lexists(f"{directory}/runner") or _may_have_started(directory)
 
 
 def _may_have_started(directory: Path) -> bool:
@@ -545,10 +551,10 @@ def write_stop_reason(directory: Path, reason: str) -> None:
 
 def remove_attempt_dir(directory: Path) -> None:
     """Remove an attempt's files. The directory is renamed first, so that a partly removed attempt is never listed."""
-    renamed = directory.with_name(f".old-{directory.name}-{os.getpid()}")
+    renamed = f"{os.path.dirname(directory)}/.old-{directory.name}-{os.getpid()}"
     with contextlib.suppress(FileNotFoundError):
-        directory.rename(renamed)
-    for leftover in (renamed, get_output_path(directory).parent):
+        os.rename(directory, renamed)
+    for leftover in (renamed, get_output_dir(directory)):
         try:
             _remove_files(leftover)
         except OSError:
@@ -568,16 +574,16 @@ def set_aside_attempt_dir(directory: Path) -> Sequence[Path]:
     return renamed
 
 
-def _remove_files(directory: Path) -> None:
+def _remove_files(directory: str) -> None:
     """Remove a directory that contains only files, which is the common case, in half the time that `rmtree` takes.
 
     Raises:
         OSError: If the directory contains a subdirectory.
     """
     with open_directory(directory) as dir_fd:
-        for name in os.listdir(dir_fd):  # noqa: PTH208 - the argument is a descriptor
+        for name in os.listdir(dir_fd):
             os.unlink(name, dir_fd=dir_fd)
-    directory.rmdir()
+    os.rmdir(directory)
 
 
 def _remove_unfinished(directory: Path) -> None:
@@ -611,23 +617,12 @@ def _read_file(directory: Path, name: str, max_bytes: int = _SMALL_BYTES) -> byt
         return None
 
 
-def _create_private_dir(directory: Path) -> None:
+def _create_private_dir(directory: str) -> None:
     try:
-        directory.mkdir(mode=0o700, exist_ok=True)
-    except FileNotFoundError:
-        directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        directory.mkdir(mode=0o700, exist_ok=True)
-
-
-def _create_file(dir_fd: int, name: str, data: bytes, *, sync: bool = False) -> None:
-    """Create a file in a directory that has no readers yet, and therefore needs no atomic writes."""
-    descriptor = create_new_file(name, dir_fd=dir_fd)
-    try:
-        write_all(descriptor, data)
-        if sync:
-            os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        os.mkdir(directory, 0o700)
+    except OSError:
+        for path in (os.path.dirname(directory), directory):
+            os.makedirs(path, 0o700, exist_ok=True)
 
 
 def _write_file(directory: Path, name: str, data: bytes, *, sync: bool = False) -> None:

@@ -30,6 +30,7 @@ import sys
 import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Literal
@@ -39,6 +40,7 @@ import structlog
 from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
+from warrener.core.shell_and_paths import remove_shell_fallback
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
@@ -58,6 +60,7 @@ from warrener.targets.base import (
 from warrener.targets.cgroups import CgroupManager
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.processes import NO_PROCESS, ProcessIdentity, is_alive, send_signal, wait_for_exit, wait_readable
+from warrener.targets.programs import find_program
 from warrener.targets.runner import ATTEMPT_VARIABLES
 
 FORK_SERVER_SCRIPT = Path(__file__).with_name("fork_server.py")
@@ -506,6 +509,9 @@ def _prepare_attempt(
     """Create an attempt's directory and cgroups if needed, and return whether a runner process already has the job."""
     if disk.has_runner(directory):
         return True
+    if job.container is None and (argv := remove_shell_fallback(job.argv)) is not job.argv:
+        has_bash = find_program("bash", {**job.env, **job.secrets}.get("PATH", "")).startswith("/")
+        job = replace(job, argv=argv) if has_bash else job
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
     # A power failure ends a job's lease, so its task is retried whether or not the directory survives.
     sync = math.isinf(job.lease_until_s)

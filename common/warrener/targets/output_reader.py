@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Literal
 
-from warrener.fs.safe_io import open_directory, open_regular_file
-from warrener.targets.attempt_dir import PROGRESS_FILE, get_output_path
+from warrener.fs.safe_io import open_directory, open_regular_fd, open_regular_file
+from warrener.targets.attempt_dir import OUTPUT_FILE, PROGRESS_FILE, get_output_dir
 from warrener.targets.base import JobOutputChunk
 
 _STREAMS: Final[tuple[Literal["stdout", "stderr"], ...]] = ("stdout", "stderr")
@@ -76,15 +76,15 @@ class LocalOutputReader:
                 left -= size
 
     def read_result(self, max_bytes: int) -> bytes | None:
-        path = get_output_path(self._directory)
+        directory = get_output_dir(self._directory)
         try:
-            with open_directory(path.parent) as dir_fd, open_regular_file(path.name, dir_fd=dir_fd) as file:
+            with open_directory(directory) as dir_fd, open_regular_file(OUTPUT_FILE, dir_fd=dir_fd) as file:
                 return file.read(max_bytes)
         except FileNotFoundError:
             return None
 
     def read_progress(self) -> str:
-        directory = get_output_path(self._directory).parent
+        directory = get_output_dir(self._directory)
         try:
             with open_directory(directory) as dir_fd, open_regular_file(PROGRESS_FILE, dir_fd=dir_fd) as file:
                 start = file.seek(max(0, file.seek(0, os.SEEK_END) - _PROGRESS_BYTES))
@@ -102,8 +102,8 @@ class LocalOutputReader:
         """Switch to a file, and return empty chunks that report how many bytes were dropped before it."""
         self._file_number, self._open = number, False
         try:
-            with open_regular_file(f"log.{number}", dir_fd=directory) as file:
-                first = _FIRST_LINE.match(file.read(64))
+            with open_regular_fd(f"log.{number}", dir_fd=directory) as file:
+                first = _FIRST_LINE.match(os.read(file, 64))
         except OSError:
             return []
         if first is None:
@@ -118,9 +118,8 @@ class LocalOutputReader:
         if not self._open:
             return []
         try:
-            with open_regular_file(f"log.{self._file_number}", dir_fd=directory) as file:
-                file.seek(self._offset)
-                data = file.read(min(max_bytes, _MAX_READ_BYTES) + _HEAD_BYTES)
+            with open_regular_fd(f"log.{self._file_number}", dir_fd=directory) as file:
+                data = os.pread(file, min(max_bytes, _MAX_READ_BYTES) + _HEAD_BYTES, self._offset)
         except OSError:
             self._open = False
             return []

@@ -5,16 +5,15 @@ This module also runs on the hosts of jobs, where it can import only the standar
 
 from __future__ import annotations
 
-import shutil
+import os
 import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
-from pathlib import Path
 
-from warrener.files.digests import DigestCache, lock
-from warrener.fs.safe_io import open_regular_file
+from warrener.files.digests import DigestCache, get_signature, is_settled, lock
+from warrener.fs.safe_io import open_regular_fd
 from warrener.targets.host_checks import get_base_env
 
 _SETUP_TIMEOUT_S = 60.0
@@ -37,10 +36,28 @@ def hash_programs(names: Sequence[str], path: str, setup: Sequence[str], digests
             path = _get_path_after(tuple(setup), path, time.monotonic() // _SETUP_INTERVAL_S)
     for name in names:
         with suppress(OSError, ValueError):
-            if (program := shutil.which(name, path=path)) and program.startswith("/"):
-                with open_regular_file(Path(program).resolve()) as file:
-                    found[name] = digests.get_digest(file.fileno())
+            if (program := find_program(name, path)).startswith("/"):
+                program = os.path.realpath(program) if os.path.islink(program) else program
+                # Opening a file makes an NFS client ask the server for its current status.
+                with open_regular_fd(program) as file:
+                    stats = os.fstat(file)
+                hash_file = _hash_file if is_settled(stats) else _hash_file.__wrapped__
+                found[name] = hash_file(program, get_signature(stats), digests)
     return found
+
+
+def find_program(name: str, path: str) -> str:
+    """Return the first executable file with a name in a search path, or an empty string. This blocks."""
+    for directory in path.split(":"):
+        if os.access(program := f"{directory or '.'}/{name}", os.X_OK) and os.path.isfile(program):
+            return program
+    return ""
+
+
+@lru_cache(maxsize=256)
+def _hash_file(path: str, _signature: str, digests: DigestCache) -> str:
+    with open_regular_fd(path) as file:
+        return digests.get_digest(file)
 
 
 @lru_cache(maxsize=32)

@@ -72,7 +72,7 @@ else:
     import system
 
 # pathlib and contextlib would take longer to import than all the rest.
-# ruff: noqa: PTH104, PTH106, PTH108, PTH113, PTH114, PTH118, PTH120, PTH208, SIM105
+# ruff: noqa: PTH104, PTH106, PTH108, PTH113, PTH114, PTH116, PTH118, PTH120, PTH208, SIM105
 
 IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
 HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGCHLD, signal.SIGHUP, signal.SIGINT)
@@ -880,7 +880,8 @@ def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
     missing, refused = None, None
     for directory in [b""] if b"/" in argv[0] else env.get(b"PATH", os.fsencode(os.defpath)).split(b":"):
         try:
-            os.execve(os.path.join(directory, argv[0]), argv, env)  # noqa: S606 - running without a shell is intended
+            os.stat(path := directory + b"/" + argv[0] if directory else argv[0])  # This fails sooner than `execve`.
+            os.execve(path, argv, env)  # noqa: S606 - running without a shell is intended
         except (FileNotFoundError, NotADirectoryError) as error:
             missing = error
         except OSError as error:

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.fs.safe_io import open_directory_fd
+from warrener.fs.safe_io import open_directory
 
 _LINK_ERRORS = frozenset({errno.ELOOP, errno.ENOTDIR})
 
@@ -136,7 +136,7 @@ def _open_child_dir(directory: int, name: str, file: ConfinedPath, depth: int, *
         else:
             os.fsync(directory)
     try:
-        return open_directory_fd(name, parent_fd=directory)
+        return open_directory(name, parent_fd=directory)
     except OSError as error:
         _reject_symlink(error, directory, file, depth)
         raise

@@ -158,7 +158,7 @@ def test_outputs_in_a_read_only_directory_are_stored(jobs: Jobs, monkeypatch: py
     workspace, directory = jobs.start(outputs=["d"])
     bash("mkdir d; echo a > d/f; chmod a-w d", directory)
     monkeypatch.setattr(
-        os, "access", lambda path, mode: Path(path).stat().st_mode >> 6 & mode == mode
+        os, "access", lambda path, mode: Path(path).exists() and Path(path).stat().st_mode >> 6 & mode == mode
     )  # Even for root.
     assert jobs.store.read(workspace.collect().entries[-1].key) == b"a\n"
     assert (directory / "d/f").exists()
