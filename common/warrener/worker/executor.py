@@ -101,6 +101,8 @@ class AssignedAttempt:
     """Makes the worker report `job` and `progress` soon. It is set while the attempt has a lease."""
     redact: Callable[[str], str] | None = field(default=None, repr=False)
     """Redacts the attempt's secrets from a text. The worker applies it to the report's message."""
+    parsed_spec: tuple[Dispatch, BaseModel] | None = field(default=None, repr=False)
+    """The last result of `parse_spec`, with the dispatch that it is for."""
 
     @property
     def ref(self) -> AttemptRef:
@@ -112,8 +114,14 @@ class AssignedAttempt:
         Raises:
             TaskFailedError: If the spec is invalid. The cause is `REJECTED`, and the message lists the problems.
         """
+        if (
+            self.parsed_spec
+            and self.parsed_spec[0] is self.dispatch
+            and isinstance(known := self.parsed_spec[1], model)
+        ):
+            return known
         try:
-            return model.model_validate(self.dispatch.body)
+            spec = model.model_validate(self.dispatch.body)
         except ValidationError as error:
             problems = [
                 f"{'.'.join(str(step) for step in problem['loc']) or 'the task spec'}: {format_error_detail(problem)}"
@@ -121,6 +129,8 @@ class AssignedAttempt:
             ]
             subject = f"the {self.dispatch.task_kind} of task {self.dispatch.task_name}"
             raise TaskFailedError(FailureCause.REJECTED, f"{subject}: {'; '.join(problems)}") from None
+        self.parsed_spec = self.dispatch, spec
+        return spec
 
 
 @runtime_checkable

@@ -22,6 +22,7 @@ _QUOTING_PATTERN = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*)"|\\(.)|([^'"\\]+)
 _VARIABLE_PATTERN = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
 _FRAGMENT_PATTERN = re.compile(r"""[^\s'"`()\[\]{}<>|&;,=:@]+""")
 _SHELL_PATTERN = re.compile(r"(?:.*/)?(?:ba|da|z|k)?sh")
+_PROGRAM_PATTERN = re.compile(r"[\w-]+")
 _MAX_WORD_LENGTH = 4096
 
 
@@ -73,15 +74,15 @@ def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
     commands: list[list[str]] = [[]]
     operator, redirects = "", dict[str, CommandWord]()
     for token in _TOKEN_PATTERN.finditer(script.replace("\\\n", "")):
-        if token.lastgroup == "separator":
+        if (kind := token.lastgroup) == "separator":
             commands.append([])
-        elif token.lastgroup == "word" and operator.endswith(">>"):
-            redirects.setdefault(name := _unquote(token[0], env), CommandWord(name, use="append"))
-        elif token.lastgroup == "word" and operator:
-            redirects[name] = CommandWord(name := _unquote(token[0], env), use="redirect")
-        elif token.lastgroup == "word":
+        elif kind == "word" and not operator:
             commands[-1].append(_unquote(token[0], env))
-        operator = token[0] if token.lastgroup == "write" else ""
+        elif kind == "word" and operator.endswith(">>"):
+            redirects.setdefault(name := _unquote(token[0], env), CommandWord(name, use="append"))
+        elif kind == "word":
+            redirects[name] = CommandWord(name := _unquote(token[0], env), use="redirect")
+        operator = token[0] if kind == "write" else ""
     return [word for command in commands for word in _split_command(command)] + [*redirects.values()]
 
 
@@ -100,9 +101,10 @@ def list_argument_words(arguments: Iterable[str]) -> Iterator[CommandWord]:
 def _split_command(argv: Sequence[str]) -> Iterator[CommandWord]:
     if not argv or argv[0] == "mkdir":  # It would fail if the directory were already there.
         return
-    is_on_path = re.fullmatch(r"[\w-]+", argv[0]) is not None
+    is_on_path = _PROGRAM_PATTERN.fullmatch(argv[0]) is not None
     yield from list_argument_words(argv[is_on_path:])
-    yield from (CommandWord(name, use="program") for name in argv[:is_on_path])
+    if is_on_path:
+        yield CommandWord(argv[0], use="program")
     for option, module in pairwise(argv):
         if option == "-m" and "python" in argv[0]:
             path = module.replace(".", "/")
@@ -111,6 +113,9 @@ def _split_command(argv: Sequence[str]) -> Iterator[CommandWord]:
 
 
 def _unquote(word: str, env: Mapping[str, str]) -> str:
+    if '"' not in word and "\\" not in word and not (env and "$" in word):
+        return word.replace("'", "")
+
     def substitute(text: str) -> str:
         return _VARIABLE_PATTERN.sub(lambda found: env.get(found[1] or found[2], found[0]), text)
 

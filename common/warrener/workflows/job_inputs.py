@@ -14,10 +14,10 @@ This module also runs on the hosts of jobs, where it can import only the standar
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
-import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.base import MAX_SCRIPT_BYTES, AbsoluteInputs, UploadedFiles
-from warrener.files.digests import DigestCache
+from warrener.files.digests import DigestCache, is_settled
 from warrener.files.directory_store import MIN_LINKED_BYTES
 from warrener.files.local_access import LocalAccess, OtherDirectoryError
 from warrener.files.manifest import (
@@ -48,7 +48,7 @@ from warrener.files.manifest import (
 )
 from warrener.files.workspace import iter_project_files
 from warrener.fs.python_imports import find_local_imports
-from warrener.fs.safe_io import open_regular_file, open_resolved_file, read_regular_file
+from warrener.fs.safe_io import open_regular_fd, open_resolved_fd, read_regular_file
 from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
 
 if TYPE_CHECKING:
@@ -67,8 +67,7 @@ MAX_ARGUMENT_FILES = 1_000
 _OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "pickle", "npy", "pandas", "polars", "pyarrow"})
 """The tags of encoded values that contain no paths of the user; see `warrener.sdk.encoding`."""
 _MAX_PATH_LENGTH = 4_096
-_TIMESTAMP_RESOLUTION_S = 2.0
-"""A directory that has changed more recently may change again without getting another timestamp."""
+_NO_FILES = Manifest()
 
 
 class JobInputs(NamedTuple):
@@ -91,7 +90,7 @@ class JobInputs(NamedTuple):
 
 
 class SourceReader:
-    """Describes the user's files on this host, and reads each of them at most once. All methods block on disk I/O.
+    """Describes the user's files on this host, and examines each of them once. All methods block on disk I/O.
 
     Args:
         access: The paths that this host may read.
@@ -100,9 +99,14 @@ class SourceReader:
 
     def __init__(self, access: LocalAccess, digests: DigestCache | None) -> None:
         self.access, self._digests = access, digests
-        self._known: dict[tuple[str, bool], Entry] = {}
+        self._known: dict[str, tuple[int, int, str]] = {}
+        """The modification time, size and digest of each file that has been read."""
         self._directories: dict[tuple[str | None, int | None], Path] = {}
-        self._companions: dict[Path, dict[str, list[str]]] = {}
+        self._companions: dict[str, dict[str, list[str]]] = {}
+        self._real_dirs: dict[str, str | None] = {}
+        self._found: dict[str, tuple[str, os.stat_result] | None] = {}
+        self.script_words: dict[tuple[object, ...], list[CommandWord]] = {}
+        """What `InputResolver` has found in scripts. The jobs of a map usually share theirs."""
 
     def resolve_directory(self, directory: str | None, inode: int | None) -> Path:
         """Return the result of `LocalAccess.resolve_workflow_directory`, and raise its errors."""
@@ -110,7 +114,29 @@ class SourceReader:
             self._directories[directory, inode] = self.access.resolve_workflow_directory(directory, inode)
         return self._directories[directory, inode]
 
-    def list_entries(self, name: str, path: Path, *, root: Path | None = None) -> Iterator[Entry]:
+    def find(self, path: str) -> tuple[str, os.stat_result] | None:
+        """Return a path without its symlinks, and its status, if it exists. It need not be allowed."""
+        if path not in self._found:
+            parent, separator, name = path.rpartition("/")
+            self._found[path], parent = None, parent or separator or "."
+            with suppress(OSError, ValueError):
+                if self._real_dirs.get(parent, "") is None:
+                    return None
+                if parent not in self._real_dirs and not os.access(parent, os.F_OK):
+                    self._real_dirs[parent] = None
+                elif stat.S_ISLNK((stats := os.lstat(path)).st_mode) or name in ("", ".", ".."):
+                    self._found[path] = os.path.realpath(path), os.stat(path)
+                else:
+                    if parent not in self._real_dirs:
+                        self._real_dirs[parent] = os.path.realpath(parent).rstrip("/")
+                    self._found[path] = f"{self._real_dirs[parent]}/{name}", stats
+        return self._found[path]
+
+    def resolve(self, path: str) -> str:
+        """Return the result of `LocalAccess.resolve`, and raise its errors."""
+        return self.access.check(path, found[0] if (found := self.find(path)) else os.path.realpath(path))
+
+    def list_entries(self, name: str, path: Path | str, *, root: Path | None = None) -> Iterator[Entry]:
         """Yield the file or directory at a path, and everything in it, without digests. The job calls it `name`.
 
         `root` is a directory of Warrener that has the path, and may be read although `access` does not allow that.
@@ -118,24 +144,23 @@ class SourceReader:
         Raises:
             TaskFailedError: If a path is not allowed.
         """
-        pending: list[tuple[str, Path, tuple[Path, ...]]] = [
-            (name, path if root is not None else self.access.resolve(path), ())
-        ]
+        found = self.find(path := str(path))
+        path = path if root is not None else self.resolve(path)
+        pending: list[tuple[str, str, os.stat_result, tuple[str, ...]]]
+        pending = [(name, path, found[1] if found else os.stat(path), ())]
         while pending:
-            name, path, ancestors = pending.pop()
-            stats = path.stat()
-            entry = Entry(name, "file", stats.st_mode & 0o777, stats.st_mtime_ns, source=str(path))
+            name, path, stats, ancestors = pending.pop()
             if stat.S_ISREG(stats.st_mode):
-                yield entry._replace(size_bytes=stats.st_size)
+                yield Entry(name, "file", stats.st_mode & 0o777, stats.st_mtime_ns, stats.st_size, source=path)
             elif stat.S_ISDIR(stats.st_mode) and path not in ancestors:
-                yield entry._replace(kind="directory")
-                for child in path.iterdir():
-                    real_path = Path(os.path.realpath(child)) if child.is_symlink() else child
-                    if child.name in _IGNORED_NAMES or not real_path.exists():
-                        continue
-                    if (root is not None and real_path.is_relative_to(root)) or not self.access.is_forbidden(real_path):
-                        allowed = child if real_path == child else self.access.resolve(child)
-                        pending.append((f"{name}/{child.name}", allowed, (*ancestors, path)))
+                yield Entry(name, "directory", stats.st_mode & 0o777, stats.st_mtime_ns, source=path)
+                for base in filterfalse(_IGNORED_NAMES.__contains__, os.listdir(path)):
+                    child = f"{path.rstrip('/')}/{base}"
+                    real_path = os.path.realpath(child) if os.path.islink(child) else child
+                    is_own = root is not None and f"{real_path}/".startswith(f"{root}/")
+                    if (is_own or not self.access.is_forbidden(real_path)) and (status := _stat_if_exists(real_path)):
+                        allowed = child if real_path == child else self.access.check(child, real_path)
+                        pending.append((f"{name}/{base}", allowed, status, (*ancestors, path)))
 
     def add_digest(self, entry: Entry, *, is_fast: bool = False) -> Entry:
         """Return a source file with its digest. With `is_fast`, that of a large file comes from its size and time."""
@@ -143,12 +168,11 @@ class SourceReader:
             return entry
         if is_fast and entry.size_bytes >= MIN_LINKED_BYTES:
             return entry._replace(digest=compute_fast_digest(entry))
-        if (known := self._known.get((entry.source, is_fast))) is None:
-            with open_resolved_file(Path(entry.source)) as file:
-                digest, stats = self._digests.get_digest(file.fileno()), os.fstat(file.fileno())
-            known = entry._replace(digest=digest, size_bytes=stats.st_size, mtime_ns=stats.st_mtime_ns)
-            self._known[entry.source, is_fast] = known
-        return known._replace(path=entry.path, task=entry.task)
+        if (known := self._known.get(entry.source)) is None:
+            with open_resolved_fd(entry.source) as file:
+                digest, stats = self._digests.get_digest(file), os.fstat(file)
+            known = self._known[entry.source] = stats.st_mtime_ns, stats.st_size, digest
+        return Entry._make(entry[:3] + known + entry[6:])
 
     def list_optional(self, name: str, path: Path, *, is_fast: bool) -> list[Entry]:
         """Return what is at and below a path, with digests, or nothing if that is unreadable or has too many files."""
@@ -160,15 +184,14 @@ class SourceReader:
 
     def list_companions(self, name: str, base: Path) -> list[str]:
         """Return the paths of the readable regular files `name.*`. A relative `name` is relative to `base`."""
-        directory = (path := base / name).parent
+        directory, _, file_name = (path := _join(base, name)).rpartition("/")
         if directory not in self._companions:
             self._companions[directory] = {}
             with suppress(OSError):
-                stats = directory.stat()
-                is_settled = time.time() - stats.st_ctime > _TIMESTAMP_RESOLUTION_S
-                index = _index_suffixes if is_settled else _index_suffixes.__wrapped__
-                self._companions[directory] = index(directory, (stats.st_dev, stats.st_ino, stats.st_ctime_ns))
-        suffixes = self._companions[directory].get(path.name, ())
+                stats = os.stat(f"{directory}/")
+                index = _index_suffixes if is_settled(stats) else _index_suffixes.__wrapped__
+                self._companions[directory] = index(f"{directory}/", (stats.st_dev, stats.st_ino, stats.st_ctime_ns))
+        suffixes = self._companions[directory].get(file_name, ())
         return [name + suffix for suffix in suffixes if self._is_readable_file(f"{path}{suffix}")]
 
     def list_absolute(self, inputs: AbsoluteInputs, host: str) -> list[Entry]:
@@ -213,12 +236,13 @@ class InputResolver:
         self, spec: JobSpec, upstream: FileView, reader: SourceReader, upload: UploadedFiles | None = None
     ) -> None:
         self._spec, self._upstream, self._reader, self._upload = spec, upstream, reader, upload
-        self._uploaded = Manifest() if upload is None else upload.manifest
+        self._uploaded = _NO_FILES if upload is None else upload.manifest
         self._found: dict[str, Entry] = {}
         self._ignored: set[str] = set()
         self._named: list[str] = []
         self._is_private = True
         self._declared, self._produced = PathPatterns(spec.inputs), PathPatterns(spec.produced)
+        self._produced_names = {*spec.produced}
         self._written = PathPatterns((*spec.outputs, *spec.files))
         self._upstream_outputs = PathPatterns(spec.upstream_outputs)
         self._directory: Path | None = None
@@ -260,14 +284,15 @@ class InputResolver:
         if is_all := spec.gets_upstream or (is_private and not spec.inputs):
             earlier = (entry for entry in self._upstream.select(".") if not entry.tag or entry.task in direct)
         given = [entry for entry in earlier if (is_private or is_all) and entry.path.partition("/")[0] != _VALUES_DIR]
-        self._add(self._to_current((entry for entry in given if entry.base != CONFLICT), "." if is_all else ""))
+        if given or is_all:
+            self._add(self._to_current((entry for entry in given if entry.base != CONFLICT), "." if is_all else ""))
         for name in filterfalse(is_url, spec.inputs):
             if name.startswith("/") and not self._is_in_directory(name):
                 absolute.append(name)
             elif not self._add_declared(name) and not missing_ok:
                 raise self._build_missing_error(name)
         words = self._add_named(list_job_words(spec))
-        for text, is_path in dict.fromkeys(_iter_argument_texts([*spec.kwargs.values()])):
+        for text, is_path in dict.fromkeys(_iter_argument_texts([*spec.kwargs.values()])) if spec.kwargs else ():
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
         if conflict := next(filter(_is_conflict, self._found.values()), None):
@@ -310,7 +335,7 @@ class InputResolver:
             return "the outputs of an upstream task"
         if name in self._uploaded.entries and self._uploaded.entries[name].kind == "file":
             return "the uploaded files"
-        if self._directory is None or not os.path.isfile(self._directory / name):  # noqa: PTH113 - never raises
+        if self._directory is None or not os.path.isfile(self._directory / name):
             return ""
         self._reader.access.resolve(self._directory / name)
         return "the workflow's directory"
@@ -324,15 +349,15 @@ class InputResolver:
     def _add_declared(self, name: str) -> bool:
         """Add the files that an entry of `inputs` matches, and return whether there are any."""
         produced = self._add(self._select_upstream(name))
-        if name in self._spec.produced:
+        if name in self._produced_names:
             return bool(produced)
         if self._directory is not None and not produced:  # Do not reveal whether a forbidden file exists.
-            self._reader.access.resolve(self._directory / name.partition("*")[0])
+            self._reader.resolve(_join(self._directory, name.partition("*")[0]))
         sources = [entry for match in self._match_sources(name) for entry in self._list_sources(match, name)]
         return bool(self._add(sources) or produced)
 
     def _build_missing_error(self, name: str) -> TaskFailedError:
-        if name in self._spec.produced:
+        if name in self._produced_names:
             reason = "does not exist: no task has written it"
             reason += ", for example because the map that would write it has no items" if "*" in name else ""
         elif self._upstream.is_replaced(name):
@@ -345,22 +370,30 @@ class InputResolver:
         return TaskFailedError(FailureCause.ERROR, f"the job's input {name} {reason}")
 
     def _select_upstream(self, name: str) -> list[Entry]:
-        return [] if is_external_path(name) else self._to_current(self._upstream.select_with_targets([name]), name)
+        if not ((found := self._upstream.select(name)) or self._upstream.project_dirs) or is_external_path(name):
+            return []
+        has_links = any(entry.kind == "link" for entry in found)
+        return self._to_current(self._upstream.select_with_targets([name]) if has_links else found, name)
 
     def _to_current(self, entries: Iterable[Entry], pattern: str) -> list[Entry]:
         return list_current(entries, pattern, self._upstream, self._directory, self._reader)
 
     def _match_sources(self, name: str) -> list[str]:
+        if "*" not in name:
+            return [name] if name in self._uploaded.entries or self._is_source(name) else []
         in_directory = match_source_paths(self._directory, name) if self._directory else ()
         return [*dict.fromkeys((*self._uploaded.match(name), *in_directory))]
+
+    def _is_source(self, name: str) -> bool:
+        return self._directory is not None and self._reader.find(_join(self._directory, name)) is not None
 
     def _list_sources(self, match: str, pattern: str) -> Iterator[Entry]:
         """Yield the source files at and below a path that a pattern has matched, except where tasks write."""
         if self._upstream.is_replaced(match):
             return
         entries = [*self._uploaded.select(match)] if match in self._uploaded.entries else []
-        if self._directory is not None and os.path.exists(self._directory / match):  # noqa: PTH110 - never raises
-            entries += self._reader.list_entries(match, self._directory / match)
+        if self._directory is not None and self._is_source(match):
+            entries += self._reader.list_entries(match, _join(self._directory, match))
         for entry in entries:
             if entry.path in self._found or self._upstream.is_replaced(entry.path):
                 continue
@@ -413,21 +446,24 @@ class InputResolver:
             for script in self._add_word(word) if word.use == "read" else ():
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
-                    more = [word for word in dict.fromkeys(self._scan_script(script)) if word not in seen]
+                    key = script, self._spec.directory, self._spec.code, *self._spec.env.items()
+                    if (found := self._reader.script_words.get(key)) is None:
+                        found = self._reader.script_words[key] = [*dict.fromkeys(self._scan_script(script))]
+                    more = [word for word in found if word not in seen]
                     seen.update(more)
                     pending += more
         return seen
 
     def _add_redirected(self, word: CommandWord) -> None:
         """Add a file to which the job writes, if its earlier content is kept or would hide the new one."""
-        if not is_inner_path(name := normalize_path(word.text)):
+        if (self._is_private and word.use != "append") or not is_inner_path(name := normalize_path(word.text)):
             return
         upstream = [entry for entry in self._select_upstream(name) if entry.kind != "directory"]
         if not any(entry.path == name for entry in upstream):
-            if self._is_private and word.use == "append" and name in self._match_sources(name):
+            if self._is_private and name in self._match_sources(name):
                 self._add_named_source(name, word._replace(text=name, is_fragment=True))
         elif self._is_private:
-            self._add(upstream if word.use == "append" else ())
+            self._add(upstream)
         elif word.use == "append" or name not in self._written:
             self._add(entry for entry in upstream if not entry.source)
 
@@ -436,7 +472,7 @@ class InputResolver:
         if not name or "\0" in name or len(name) > _MAX_PATH_LENGTH or is_url(name):
             return
         if ".." in name.split("/") and not is_private:
-            name = os.path.abspath(Path(self._spec.directory or "/", name))  # noqa: PTH100
+            name = os.path.abspath(Path(self._spec.directory or "/", name))
         if name.startswith("/") and not self._is_in_directory(name):
             if name != "/" and not f"{name}/".startswith(_VIRTUAL_DIRECTORIES):
                 self._named.append(f"{name}/" if is_path else name)
@@ -447,7 +483,7 @@ class InputResolver:
                 return
             if upstream := self._select_upstream(name):
                 self._add(upstream if is_path or upstream[0][:2] == (name, "file") else ())
-            elif is_path or os.path.isfile(self._directory / name):  # noqa: PTH113 - never raises
+            elif is_path or os.path.isfile(self._directory / name):
                 self._add(self._reader.list_optional(name, self._directory / name, is_fast=is_fast))
 
     def _add_word(self, word: CommandWord) -> list[Entry]:
@@ -462,10 +498,11 @@ class InputResolver:
             return []
         if name in self._found and self._found[name].kind == "file":
             return [self._found[name]]
-        upstream = [entry for entry in self._select_upstream(name) if not self._written.overlaps(entry.path)]
-        is_directory = any(entry.kind == "directory" or entry.path.count("/") >= len(parts) for entry in upstream)
-        if not (is_directory and (word.is_fragment or self._declared.overlaps(name))):
-            self._add(upstream)
+        if upstream := self._select_upstream(name):
+            upstream = [entry for entry in upstream if not self._written.overlaps(entry.path)]
+            is_directory = any(entry.kind == "directory" or entry.path.count("/") >= len(parts) for entry in upstream)
+            if not (is_directory and (word.is_fragment or self._declared.overlaps(name))):
+                self._add(upstream)
         added: list[Entry] = []
         for match in self._match_sources(name):
             added += self._add_named_source(match, word._replace(text=name))
@@ -481,7 +518,7 @@ class InputResolver:
         if is_result or is_written or self._produced.overlaps(path) or self._add_virtual_env(match):
             return []
         is_directory = match in self._uploaded.entries and self._uploaded.entries[match].kind == "directory"
-        if not (is_directory or (self._directory and os.path.isdir(self._directory / match))):  # noqa: PTH112
+        if not (is_directory or (self._directory and os.path.isdir(self._directory / match))):
             return self._add(self._list_sources(match, word.text))
         if not word.is_fragment and not self._declared.overlaps(match):
             # The command may not mean the directory, so one that is unusable is left out.
@@ -503,12 +540,12 @@ class InputResolver:
         """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
         base = self._upload.scripts_dir if self._upload and not script.source else self._directory
         assert base is not None
-        name, path = script.path, Path(script.source or base / script.path)
+        name, path = script.path, script.source or _join(base, script.path)
         if script.kind != "file" or script.size_bytes > MAX_SCRIPT_BYTES:
             return
         with suppress(OSError):
-            with open_regular_file(path) as file:
-                first_line = file.readline(200).decode(errors="replace").strip()
+            with open_regular_fd(path) as file:
+                first_line = os.read(file, 200).partition(b"\n")[0].decode(errors="replace").strip()
             first_line = first_line if first_line.startswith("#!") else ""
             if name.endswith(".sh") or first_line.endswith("sh"):
                 text = read_regular_file(path, MAX_SCRIPT_BYTES).decode(errors="replace")
@@ -548,6 +585,19 @@ def list_current(
     return [*found.values()]
 
 
+def _stat_if_exists(path: str) -> os.stat_result | None:
+    try:
+        return os.stat(path)
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            raise
+        return None
+
+
+def _join(directory: Path, name: str) -> str:
+    return name if name.startswith("/") else f"{directory!s}/{name}"
+
+
 def _list_single_files(found: Mapping[str, Entry]) -> list[Entry]:
     """Return the files and links that have not come with their whole directory."""
     return [
@@ -556,12 +606,14 @@ def _list_single_files(found: Mapping[str, Entry]) -> list[Entry]:
 
 
 @lru_cache(maxsize=64)
-def _index_suffixes(directory: Path, _version: tuple[int, ...]) -> dict[str, list[str]]:
+def _index_suffixes(directory: str, _version: tuple[int, ...]) -> dict[str, list[str]]:
     """Return the suffixes of the companions in a directory, by file name. The many jobs of a map share one listing."""
-    names, suffixes = set(os.listdir(directory)), dict[str, list[str]]()  # noqa: PTH208
+    names, suffixes = set(os.listdir(directory)), dict[str, list[str]]()
     for name in names:
-        for stem in names.intersection(iter_stems(name)):
-            suffixes.setdefault(stem, []).append(name.removeprefix(stem))
+        stem = "" if name[0] == "." else name  # This is `iter_stems`, which takes several times as long.
+        while stem := stem.rpartition(".")[0]:
+            if stem in names:
+                suffixes.setdefault(stem, []).append(name.removeprefix(stem))
     return suffixes
 
 
@@ -595,10 +647,10 @@ def match_source_paths(directory: Path, pattern: str) -> list[str]:
     paths = ["/" if pattern.startswith("/") else ""]
     for part in filter(None, pattern.split("/")):
         paths = [
-            os.path.join(prefix, name)  # noqa: PTH118
+            os.path.join(prefix, name)
             for prefix in paths
             for name in (_list_directory(directory / prefix) if "*" in part else [part])
-            if matches_glob(part, name) and os.path.exists(directory / prefix / name)  # noqa: PTH110 - never raises
+            if matches_glob(part, name) and os.path.exists(os.path.join(directory, prefix, name))
         ]
     return paths
 
@@ -616,6 +668,6 @@ def suggest_path(directory: Path, name: str) -> str:
 
 def _list_directory(directory: Path) -> list[str]:
     try:
-        return sorted(os.listdir(directory))  # noqa: PTH208
+        return sorted(os.listdir(directory))
     except OSError:
         return []

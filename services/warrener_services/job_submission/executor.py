@@ -89,7 +89,6 @@ _MAX_CONCURRENT_BUILDS = 100
 _ERROR_FILE_LINES = 15
 _SLOW_START_S = 5.0
 _STOPPED_COLLECTION_TIMEOUT_S = 30.0
-_NO_JOB = Job((), Path())
 _NO_SECRETS = SecretRedactor(())
 
 
@@ -142,6 +141,8 @@ class JobExecutor:
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._lost: dict[AttemptRef, JobLost] = {}
         """The batch jobs that were lost while no worker monitored them."""
+        self._file_requests: set[AttemptRef] = set()
+        """The attempts that only work on files for other tasks, and so leave nothing to clean up."""
         self._has_recovered = False
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
@@ -162,6 +163,7 @@ class JobExecutor:
             return await self.drivers.execute(assignment, dispatch.history)
         if FILES_FIELD not in dispatch.body:
             return await self._execute_job(assignment)
+        self._file_requests.add(assignment.ref)
         request, report = FilesRequest.model_validate(dispatch.body[FILES_FIELD]), partial(report_wait, assignment)
         if request.queries:
             return await self._files.answer(
@@ -180,11 +182,13 @@ class JobExecutor:
         check_access(self._files.access)
 
     def _is_traced(self, dispatch: Dispatch, spec: JobSpec) -> bool:
+        if not dispatch.check_inputs:
+            return False
         from warrener.targets.local import LocalTarget
 
         is_local = isinstance(self._target, LocalTarget) and not self._is_remote
         is_plain = not (spec.is_driver or apply_default_image(spec, self._default_image).is_in_container)
-        return dispatch.check_inputs and is_local and is_plain
+        return is_local and is_plain
 
     async def _check_inputs(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> tuple[str, list[str]]:
         """Return the undeclared inputs of a finished job as a problem, if its run checks them, and warnings."""
@@ -267,12 +271,14 @@ class JobExecutor:
         job = await self._prepare(assignment)
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
-        spec = apply_default_image(assignment.parse_spec(JobSpec), self._default_image)
         if assignment.ref not in self._handles:
-            job = await self._stage_inputs(assignment, spec, job)
+            job = await self._stage_inputs(
+                assignment, apply_default_image(assignment.parse_spec(JobSpec), self._default_image), job
+            )
         on_staged()
         self._redactors[assignment.ref] = redactor
-        del spec  # Free the memory, because thousands of jobs may be queued at the target for days.
+        if not self.enforces_lease:  # Free the memory, because thousands of jobs may be queued at the target for days.
+            assignment.parsed_spec = None
         return job, await self._start(assignment, job), redactor
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
@@ -280,8 +286,8 @@ class JobExecutor:
         crash_point("worker.started")
         assignment.timeout_start_s = asyncio.get_running_loop().time()
         # Only these fields are needed from here on.
-        env = job.env if assignment.dispatch.check_inputs else _NO_JOB.env
-        job = replace(_NO_JOB, env=env, directory=job.directory, timeout_s=job.timeout_s, resources=job.resources)
+        env = job.env if assignment.dispatch.check_inputs else {}
+        job = Job((), job.directory, env=env, timeout_s=job.timeout_s, resources=job.resources)
         reader = self._target.open_output(handle)
         log_follower = JobLogFollower(reader, assignment, redactor)
         progress = JobProgressTracker(
@@ -298,7 +304,7 @@ class JobExecutor:
             if isinstance(ended, JobLost) and ended.never_started:
                 progress.set_wait_reason(None)
             else:
-                await _await_uninterrupted(self._finish(handle, log_follower, progress))
+                await _await_uninterrupted(self._finish(handle, log_follower, progress, lambda: None))
             assignment.usage = _build_usage(ended, job)
             if isinstance(ended, JobLost) or ended.stop_reason is not None or ended.error is not None:
                 await _await_uninterrupted(self._checkpoints.save(assignment, partial(report_wait, assignment)))
@@ -308,10 +314,14 @@ class JobExecutor:
             # A job that is reported as failed must not keep running.
             progress.set_end(await _await_uninterrupted(self._kill_and_wait(handle, "revoked")))
             raise
-        reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
-        assignment.timeout_start_s = float("inf")
+
+        def read_result() -> tuple[Json, UsedFiles]:
+            return _resolve_output(assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
+
+        progress.stop_timeout()
         try:
-            output, used = await _shield_from_stop(assignment, progress.read_with_retry(reading))
+            finishing = self._finish(handle, log_follower, progress, read_result)
+            output, used = await _shield_from_stop(assignment, finishing)
             await _limit_after_stop(assignment, self._collect_outputs(assignment, job, used))
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
@@ -428,6 +438,9 @@ class JobExecutor:
             await self._remove_attempt(ref)
 
     async def _remove_attempt(self, ref: AttemptRef) -> None:
+        if ref in self._file_requests:
+            self._file_requests.remove(ref)
+            return
         self._redactors.pop(ref, None)
         # Inputs may have been staged even if the job never started.
         await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))
@@ -535,21 +548,24 @@ class JobExecutor:
             await asyncio.wait(events, timeout=max(interval_s, shared_interval_s), return_when=asyncio.FIRST_COMPLETED)
             if not ending.done():
                 before = (log_follower.read_bytes, progress.latest_line)
-                await _poll_output(log_follower, progress)
+                await _poll_output(log_follower, progress, lambda: None)
                 if self._is_remote and before == (log_follower.read_bytes, progress.latest_line):
                     interval_s = min(interval_s * _REMOTE_POLL_BACKOFF, MAX_REMOTE_POLL_INTERVAL_S)
                 else:
                     interval_s = LOG_POLL_INTERVAL_S
-        if ending.exception() is None:
-            progress.set_end(ending.result())
-        await self._finish(handle, log_follower, progress)
+        progress.set_end(ending.result())
         return ending.result()
 
-    async def _finish(self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker) -> None:
-        """Forward the rest of an ended job's log, and save the full log if it is too long for the database."""
-        await _poll_output(log_follower, progress, ended=True)
-        if log_follower.is_truncated:
-            await self._save_full_log(handle)
+    async def _finish(
+        self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker, then: Callable[[], T]
+    ) -> T:
+        """Call `_poll_output` for an ended job, and save its full log if that is too long for the database."""
+        try:
+            return await _poll_output(log_follower, progress, then, ended=True)
+        finally:
+            progress.stop_timeout()
+            if log_follower.is_truncated:
+                await self._save_full_log(handle)
 
     async def _save_full_log(self, handle: JobHandle) -> None:
         reader, redactor = self._target.open_output(handle), self._redactors[handle.ref]
@@ -638,16 +654,21 @@ def _resolve_output(
     return get_function_result(output) if has_run else None, get_used_files(output)
 
 
-async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracker, *, ended: bool = False) -> None:
-    """Read and forward a job's new log output and progress, using one thread call for both."""
+async def _poll_output(
+    log_follower: JobLogFollower, progress: JobProgressTracker, then: Callable[[], T], *, ended: bool = False
+) -> T:
+    """Forward a job's new log output and progress, and return the result of `then`. One thread call does all three."""
 
-    def read() -> None:
+    def read() -> T:
         log_follower.read(ended=ended)
         progress.read(ended=ended)
+        return then()
 
-    await progress.read_with_retry(read)
-    log_follower.flush()
-    progress.flush()
+    try:
+        return await progress.read_with_retry(read)
+    finally:
+        log_follower.flush()
+        progress.flush()
 
 
 def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None:

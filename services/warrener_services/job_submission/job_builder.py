@@ -7,7 +7,7 @@ import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import takewhile
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 from warrener.core.shell_and_paths import add_shell_fallback, hide_script
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
@@ -112,7 +112,6 @@ def build_job(
 
     With `strace`, the commands are traced. Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
     """
-    run_dir = site.get_run_dir(dispatch.run, dispatch.project)
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
     env = {**trace_env, **spec.env}
     task_env = {
@@ -136,6 +135,7 @@ def build_job(
     reserved = {*task_env, "WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     secret, container = spec.secrets.keys() - reserved, None
     if spec.is_in_container:
+        run_dir = site.get_run_dir(dispatch.run, dispatch.project)
         own_env = {name: value for name, value in env.items() if name not in reserved}
         container, env = _build_container(spec, own_env, run_dir, task_env.get(CHECKPOINT_ENV_VAR)), {}
     return Job(
@@ -176,7 +176,7 @@ def _build_container(spec: JobSpec, env: dict[str, str], run_dir: Path, checkpoi
 
 def _get_output_dirs(outputs: Sequence[str]) -> list[str]:
     """Return the parent directory of each output, up to the first component with a wildcard."""
-    parents = (takewhile(lambda part: "*" not in part, PurePosixPath(name).parts[:-1]) for name in outputs)
+    parents = (takewhile(lambda part: "*" not in part, name.split("/")[:-1]) for name in outputs)
     return sorted({"/".join(parts) for parts in parents} - {""})
 
 

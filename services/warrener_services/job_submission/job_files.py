@@ -14,11 +14,11 @@ import json
 import os
 import re
 import time
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
@@ -29,7 +29,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
-from warrener.files.base import JobHost, MissingContentError, WaitReporter
+from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, open_delivery
 from warrener.files.directory_store import DigestMismatchError
 from warrener.files.local_access import LocalAccess
@@ -44,7 +44,7 @@ from warrener.files.manifest import (
     iter_stems,
     overlay,
 )
-from warrener.files.run_files import RunFiles, SiteFiles
+from warrener.files.run_files import RunFiles, SiteFiles, build_view
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
@@ -55,6 +55,7 @@ from warrener.messages.files import (
     MAX_MISSING_TASKS,
     InputDigests,
     InputQuery,
+    Layer,
     TaskFiles,
 )
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -82,6 +83,8 @@ _MAX_FILL_ROUNDS = 4
 _MAX_DISK_FULL_BACKOFF_S = 60.0
 _MAX_BATCH_S = 2.0
 """After this time, the answers to a batch of queries are reported, so that their jobs need not wait for the others."""
+_MAX_SELECTION_S = 0.05
+"""How long a thread works ahead on a batch. What no longer fits into the report is wasted."""
 _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
 _CONTEXT, _TASK_FILES = TypeAdapter(tuple[str, str, list[str]]), TypeAdapter(TaskFiles)
@@ -93,14 +96,28 @@ _HARD_LINK_PATTERN = re.compile(r"other links?|hard ?link|changed as we read it"
 """What `gzip` and `xz` say about a hard link, and what `tar` says if another job links the file while it reads."""
 
 
-class _Resolved(NamedTuple):
-    """The inputs of a job, with the absolute ones among the `entries`, and the digests for its cache key."""
+class _Selected(NamedTuple):
+    """What a job gets from its upstream tasks and from the workflow's directory."""
 
+    spec: JobSpec
     inputs: JobInputs
-    digests: InputDigests
-    project_dir: Path | None
-    parts: dict[str, str]
     upstream: FileView
+    project_dir: Path | None
+    project_outputs: str | None
+    program_names: set[str]
+
+
+class _Resolved(NamedTuple):
+    """The inputs of a job, with the absolute ones among the `entries`, and the parts of its cache key."""
+
+    selected: _Selected
+    entries: Sequence[Entry]
+    parts: dict[str, str]
+    digest: str
+
+    def to_answer(self, n: int, digest: str | None = None) -> InputDigests:
+        digest, outputs = self.digest if digest is None else digest, self.selected.project_outputs
+        return InputDigests(n=n, digest=digest, parts=_group(self.parts), project_outputs=outputs, missing=[])
 
 
 class _Batch:
@@ -108,15 +125,28 @@ class _Batch:
 
     def __init__(self, dispatch: Dispatch, files: RunFiles, reader: SourceReader, env: Mapping[str, str]) -> None:
         self.dispatch, self.files, self.reader, self.env = dispatch, files, reader, env
+        self.manifests: dict[str, Manifest] = {}
+        self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
+        self.program_names: set[str] = set()
+        """The possible programs of the jobs that have been selected. The host is asked about them together."""
         self._programs: dict[tuple[str, ...], dict[str, str]] = {}
 
-    async def hash_programs(self, host: JobHost, spec: JobSpec, inputs: JobInputs) -> dict[str, str]:
+    async def load(self, layers: Iterable[Layer], uploads: Iterable[object]) -> None:
+        """Get what `JobFiles._select` needs from the stores. A failed upload affects only the jobs that use it."""
+        self.manifests |= await self.files.load_manifests({layer.manifest for layer in layers})
+        for digest in {digest for digest in uploads if isinstance(digest, str)} - self.uploads.keys():
+            try:
+                self.uploads[digest] = await self.files.load_upload(digest)
+            except (OSError, TaskFailedError) as error:
+                self.uploads[digest] = error
+
+    async def hash_programs(self, host: JobHost, spec: JobSpec, names: set[str]) -> dict[str, str]:
         """Return the digests of the programs that a job's commands name, and that its host has."""
         path = spec.env.get("PATH") or self.env.get("PATH", "")
         setup = wrap_with_setup((), spec.setup.init, spec.setup.modules) if spec.setup else ()
         known = self._programs.setdefault((path, *setup), {})
-        names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
-        if new := sorted(names - known.keys()):
+        if not known.keys() >= names:
+            new = sorted(self.program_names.difference(known))
             known |= dict.fromkeys(new, "") | await host.hash_programs(new, path, setup)
         return {f"the program {name}": known[name] for name in names if known[name]}
 
@@ -171,11 +201,14 @@ class JobFiles:
         batch, answers, size_bytes = self._start_batch(dispatch, env, report_wait), list[Json](), 2
         until_s = time.monotonic() + _MAX_BATCH_S
         with translate_os_errors("cannot read the lists of upstream outputs"):
-            await batch.files.load_manifests({layer.manifest for query in queries for layer in query.layers})
-        for query in queries:
+            layers = (layer for query in queries for layer in query.layers)
+            await batch.load(layers, (query.job.get("code") for query in filter(_is_new_job, queries)))
+        ahead = deque[_Selected | Exception | None]()
+        for position, query in enumerate(queries):
+            ahead = ahead or await run_in_thread(self._select_some, batch, queries[position:])
             try:
                 with translate_os_errors("cannot read the job's inputs"):
-                    found = await self._answer(batch, query, report_wait)
+                    found = await self._answer(batch, query, _unwrap(ahead.popleft()), report_wait)
             except MissingContentError as error:
                 found = InputDigests(n=query.n, missing=error.tasks[:MAX_MISSING_TASKS])
             except (TaskFailedError, ValidationError) as error:
@@ -212,17 +245,33 @@ class JobFiles:
         files = self.open(dispatch, report_wait)
         return _Batch(dispatch, files, SourceReader(self.access, files.local.digests), env)
 
-    async def _answer(self, batch: _Batch, query: InputQuery, report_wait: WaitReporter) -> InputDigests:
-        if query.time_s is None:
-            return (await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)).digests
-        if query.is_linked and query.recorded is not None:
-            now = await self._resolve(batch, JobSpec.model_validate(query.job), query, report_wait)
+    def _select_some(self, batch: _Batch, queries: Sequence[InputQuery]) -> deque[_Selected | Exception | None]:
+        """Return the result or the error of `_select` for the first few queries. This blocks."""
+        found, until_s = deque[_Selected | Exception | None](), time.monotonic() + _MAX_SELECTION_S
+        for query in queries:
+            try:
+                is_new = _is_new_job(query)
+                found.append(self._select(batch, JobSpec.model_validate(query.job), query) if is_new else None)
+            except (OSError, TaskFailedError, ValidationError) as error:
+                found.append(error)
+            if time.monotonic() > until_s:
+                break
+        return found
+
+    async def _answer(
+        self, batch: _Batch, query: InputQuery, selected: _Selected | None, report_wait: WaitReporter
+    ) -> InputDigests:
+        if selected is not None:
+            now = await self._resolve(batch, selected, report_wait)
+            if query.time_s is None or query.recorded is None:
+                return now.to_answer(query.n)
             change = await self._find_change(batch, query, query.time_s, now)
             if query.returned and not change:
-                change = await run_in_thread(self._find_replaced_result, query, now.project_dir)
-            is_hidden = change and now.digests.digest == query.recorded.input_digest  # The file is not an input.
-            digest = _hash(change) if is_hidden else now.digests.digest if change else query.recorded.input_digest
-            return now.digests.model_copy(update={"digest": digest})
+                change = await run_in_thread(self._find_replaced_result, query, selected.project_dir)
+            is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
+            digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
+            return now.to_answer(query.n, digest)
+        assert query.time_s is not None
         try:
             change = await self._find_change(batch, query, query.time_s)
         except TaskFailedError as error:  # A source is missing or no longer allowed, so a new run would fail too.
@@ -259,51 +308,48 @@ class JobFiles:
             return await run_in_thread(changes.find_newer_source, self.access, upload)
         manifests = await batch.files.load_manifests([recorded.inputs] if recorded.inputs else [], are_inputs=True)
         if recorded.inputs and not manifests:
-            return (
-                ""
-                if now and now.digests.digest == recorded.input_digest
-                else "the list of its inputs is no longer stored"
-            )
+            return "" if now and now.digest == recorded.input_digest else "the list of its inputs is no longer stored"
         entries = [*manifests.get(recorded.inputs, ())]
         read = [entry for entry in entries if entry.is_observed]
         if read and (change := await run_in_thread(changes.find_edited_read, read, batch.reader)):
             return change
         before = changes.by_name(entry for entry in entries if not entry.is_observed)
         upstream = Manifest(entry._replace(path=name) for name, entry in before.items() if entry.task != NO_TASK)
-        now = now or await self._resolve(batch, spec, query, lambda _: None, upstream)
-        old, new = await run_in_thread(changes.compare, before, changes.by_name(now.inputs.entries), now.parts)
+        if now is None:
+            await batch.load((), [spec.code])
+            now = await self._resolve(
+                batch, await run_in_thread(self._select, batch, spec, query, upstream), lambda _: None
+            )
+        old, new = await run_in_thread(changes.compare, before, changes.by_name(now.entries), now.parts)
         if _hash(sorted(new.items())) == recorded.input_digest:
             return ""
         return describe_file_change(old, new) or "a program, a variable or an object that it uses changed"
 
-    async def _resolve(
-        self, batch: _Batch, spec: JobSpec, query: InputQuery, report_wait: WaitReporter,
-        given: Manifest | None = None, *, is_repeated: bool = False,
-    ) -> _Resolved:  # fmt: skip
-        """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run already.
-
-        With `is_repeated`, one of the layers has the outputs of its earlier iterations.
-        """
-        upstream, upload = await batch.files.load(query.layers), await batch.files.load_upload(spec.code)
-        direct = {layer.task for layer in query.layers if layer.is_direct}
-        earlier = [entry for entry in upstream.select(".") if entry.task == query.n] if is_repeated else []
+    def _select(
+        self, batch: _Batch, spec: JobSpec, job: InputQuery | Dispatch, given: Manifest | None = None
+    ) -> _Selected:
+        """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run. This blocks."""
+        upstream, upload = build_view(job.layers, batch.manifests), _unwrap(batch.uploads.get(spec.code))
+        direct = {layer.task for layer in job.layers if layer.is_direct}
+        is_repeated = job is batch.dispatch and any(layer.task == job.n for layer in job.layers)
+        earlier = [entry for entry in upstream.select(".") if entry.task == job.n] if is_repeated else []
         if given is not None:
             upstream, direct, earlier = FileView([(NO_TASK, given)]), {entry.task for entry in given}, [*given]
         elif not spec.inputs:  # The entries of a merged map have the numbers of its items.
-            manifests = await batch.files.load_manifests({layer.manifest for layer in query.layers if layer.is_direct})
-            direct |= {entry.task for found in manifests.values() for entry in found.entries.values() if entry.tag}
+            manifests = (batch.manifests[layer.manifest] for layer in job.layers if layer.is_direct)
+            direct |= {entry.task for found in manifests for entry in found.entries.values() if entry.tag}
+        project_dir = self.get_project_dir(spec)
+        resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
+        inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
+        outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
+        names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
+        batch.program_names |= names
+        return _Selected(spec, inputs, upstream, project_dir, outputs, names)
 
-        def resolve() -> tuple[JobInputs, Path | None, str | None]:
-            project_dir = self.get_project_dir(spec)
-            resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
-            inputs = resolver.resolve(
-                is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=query.is_fast
-            )
-            outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
-            return inputs, project_dir, outputs
-
-        inputs, project_dir, outputs = await run_in_thread(resolve)
-        parts = await self._list_other_parts(batch, spec, inputs)
+    async def _resolve(self, batch: _Batch, selected: _Selected, report_wait: WaitReporter) -> _Resolved:
+        """Add what only the job's host and the object stores know about its inputs."""
+        spec, inputs = selected.spec, selected.inputs
+        parts = await self._list_other_parts(batch, spec, selected.program_names)
         if not self.host.is_local and (local := [entry.path for entry in inputs.entries if entry.path[0] == "/"]):
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -321,10 +367,7 @@ class JobFiles:
             inputs = inputs._replace(entries=[*inputs.entries, *found])
         parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in inputs.entries}
         parts |= await self._url_inputs.list_versions(spec, report_wait)
-        digests = InputDigests(
-            n=query.n, digest=_hash(sorted(parts.items())), parts=_group(parts), project_outputs=outputs
-        )
-        return _Resolved(inputs, digests, project_dir, parts, upstream)
+        return _Resolved(selected, inputs.entries, parts, _hash(sorted(parts.items())))
 
     def _explain_absence(self, paths: Sequence[str]) -> str:
         """Return a hint if one of the absolute paths that a remote host lacks exists on this one. This blocks."""
@@ -337,16 +380,16 @@ class JobFiles:
                     )
         return ""
 
-    async def _list_other_parts(self, batch: _Batch, spec: JobSpec, inputs: JobInputs) -> dict[str, str]:
+    async def _list_other_parts(self, batch: _Batch, spec: JobSpec, names: set[str]) -> dict[str, str]:
         """Return the inherited variables that a job's commands expand, and the software that no task has built."""
-        texts = (word for command in (spec, spec.before, spec.after) if command for word in command.argv)
-        used = {name for text in texts for name in _VARIABLE_PATTERN.findall(text)} & batch.env.keys()
+        text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
+        used = batch.env.keys() & _VARIABLE_PATTERN.findall(text)
         used.difference_update(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
         parts = {f"${name}": batch.env[name] for name in used}
         if spec.environment is None and self._default_image:
             parts["the target's image"] = self._default_image
         elif not spec.is_in_container and spec.function is None:
-            parts |= await batch.hash_programs(self.host, spec, inputs)
+            parts |= await batch.hash_programs(self.host, spec, names)
         return parts
 
     async def stage(
@@ -359,12 +402,11 @@ class JobFiles:
             MissingContentError: If outputs of upstream tasks are in no store.
         """
         dispatch = assignment.dispatch
-        query = InputQuery.model_construct(n=dispatch.n, job={}, layers=dispatch.layers, is_fast=dispatch.is_fast)
 
         async def fill() -> list[ContainerMount]:
             batch = self._start_batch(dispatch, env, report_wait)
-            is_repeated = any(layer.task == dispatch.n for layer in dispatch.layers)
-            resolved = await self._resolve(batch, spec, query, report_wait, is_repeated=is_repeated)
+            await batch.load(dispatch.layers, [spec.code])
+            resolved = await self._resolve(batch, await run_in_thread(self._select, batch, spec, dispatch), report_wait)
             return await self._fill(assignment, spec, resolved, batch.files, support, report_wait)
 
         with translate_os_errors("cannot stage the job's inputs"):
@@ -378,20 +420,21 @@ class JobFiles:
         support: Sequence[Entry], report_wait: WaitReporter,
     ) -> list[ContainerMount]:  # fmt: skip
         dispatch, warnings, spec = assignment.dispatch, list[str](), apply_default_image(spec, self._default_image)
-        entries = [*resolved.inputs.entries, *await self._url_inputs.download(spec, files.local, report_wait)]
-        if ignored := resolved.inputs.ignored:
+        selected = resolved.selected
+        entries = [*resolved.entries, *await self._url_inputs.download(spec, files.local, report_wait)]
+        if ignored := selected.inputs.ignored:
             warnings.append(
                 f"ignored {format_names(ignored)} in the workflow's directory, where only tasks should write"
             )
         forms = PathPatterns(form for form in spec.upstream_outputs if "/" in form.partition("*")[0])
         if taken := [entry.path for entry in entries if entry.task == NO_TASK and entry.path in forms]:
             warnings.append(f"took {format_names(taken)} from the workflow's directory, because no task has written it")
-        if conflicts := resolved.inputs.conflicts:
+        if conflicts := selected.inputs.conflicts:
             note = f"note: left out {format_names(conflicts)}, which several upstream tasks have written independently"
             assignment.log("stderr", f"{note}\n")
-        if resolved.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
+        if selected.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
             await files.fetch(produced)
-            warnings += await run_in_thread(_deliver, resolved.project_dir, files, entries, spec, resolved.upstream)
+            warnings += await run_in_thread(_deliver, selected.project_dir, files, entries, spec, selected.upstream)
         assignment.warning = "; ".join(warnings)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
@@ -403,19 +446,19 @@ class JobFiles:
             optional=spec.optional,
             # The owner of a hard link can make it writable, and a confined job must not change a staging root.
             input_mode="copy" if dispatch.is_confined else spec.input_mode,
-            project_dir=str(resolved.project_dir or ""),
+            project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
             support=support,
             writable=[]
             if spec.outputs
-            else [normalize_path(w.text) for w in resolved.inputs.words if w.use in ("redirect", "append")],
-            context=json.dumps([manifest, resolved.digests.digest, warnings]),
+            else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
+            context=json.dumps([manifest, resolved.digest, warnings]),
         )
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
-                mounts = self._list_mounts(dispatch, spec, entries, resolved.project_dir)
-                if resolved.project_dir is not None and spec.is_in_container:
-                    mounts += await run_in_thread(self._hide_own_directories, resolved.project_dir)
+                mounts = self._list_mounts(dispatch, spec, entries, selected.project_dir)
+                if selected.project_dir is not None and spec.is_in_container:
+                    mounts += await run_in_thread(self._hide_own_directories, selected.project_dir)
                 return mounts
             missing = [entry for entry in (*entries, *support) if entry.key in keys and entry.path[0] != "/"]
             await files.send(missing, self.host.get_store(dispatch.project))
@@ -536,6 +579,17 @@ class JobFiles:
         return ""
 
 
+def _is_new_job(query: InputQuery) -> bool:
+    """Return whether a query is about a job that has yet to run, and not only about changes since an earlier one."""
+    return query.time_s is None or (query.is_linked and query.recorded is not None)
+
+
+def _unwrap(result: T | Exception) -> T:
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
 def _is_task_error(error: Exception) -> bool:
     """Return whether an error is the fault of a job, and not of a store or a server."""
     return not isinstance(error, TaskFailedError) or error.cause in (FailureCause.ERROR, FailureCause.REJECTED)
@@ -543,11 +597,12 @@ def _is_task_error(error: Exception) -> bool:
 
 async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..., Awaitable[T]], *args: object) -> T:
     """Repeat an operation while the disk of a remote store is full."""
-    backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
+    backoff = None
     while True:
         try:
             return await operation(*args)
         except DiskFullError as error:
+            backoff = backoff or Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
             report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
             await backoff.wait()
 
@@ -614,16 +669,26 @@ def _hash_project_outputs(directory: Path, spec: JobSpec, batch: _Batch) -> str:
 
 def _group(parts: Mapping[str, str]) -> dict[str, str]:
     """Return a digest for each part if there are few enough, else for each directory, else for all together."""
+    if _can_list(parts):
+        return {name: _hash_part(name, value) for name, value in parts.items()}
     by_directory: dict[str, list[tuple[str, str]]] = defaultdict(list)
     for name, value in sorted(parts.items()):
-        by_directory[f"a file in {PurePosixPath(name).parent}/" if "/" in name else name].append((name, value))
-    combined = {(found[0][0] if len(found) == 1 else label): found for label, found in by_directory.items()}
-    singles = {name: [(name, value)] for name, value in parts.items()} if len(parts) <= MAX_KEY_FILES else combined
-    for candidate in (singles, combined):
-        is_short = all(len(name) <= MAX_KEY_FILE_NAME_CHARS and name.isprintable() for name in candidate)
-        if is_short and len(candidate) <= MAX_KEY_FILES and len(json.dumps([*candidate])) <= _MAX_NAMES_BYTES:
-            return {name: _hash(found)[:8] for name, found in candidate.items()}
-    return {"an input file": _hash(sorted(parts.items()))[:8]}
+        by_directory[f"a file in {name.rpartition('/')[0]}/" if "/" in name else name].append((name, value))
+    combined = dict(
+        (found[0][0], _hash_part(*found[0])) if len(found) == 1 else (label, _hash(found)[:8])
+        for label, found in by_directory.items()
+    )
+    return combined if _can_list(combined) else {"an input file": _hash(sorted(parts.items()))[:8]}
+
+
+def _can_list(names: Collection[str]) -> bool:
+    if len(names) > MAX_KEY_FILES or max(map(len, names), default=0) > MAX_KEY_FILE_NAME_CHARS:
+        return False
+    return (text := "    ".join(names)).isprintable() and len(json.dumps(text)) <= _MAX_NAMES_BYTES
+
+
+def _hash_part(name: str, value: str) -> str:
+    return hashlib.sha256(f"{name}\0{value}".encode(errors="surrogatepass")).hexdigest()[:8]
 
 
 def _hash(value: Json) -> str:

@@ -26,7 +26,7 @@ class LocalJobHost:
     is_local = True
 
     def __init__(self, site: SiteLayout, access: LocalAccess, name: str = "") -> None:
-        self.site, self.name, self._access = site, name, access
+        self.site, self.name, self._access, self._digests = site, name, access, DigestCache(site.digests_dir)
         self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
         """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
 
@@ -39,11 +39,11 @@ class LocalJobHost:
 
     async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
         del project  # `LocalAccess` knows the project of the current attempt.
-        reader = SourceReader(self._access, DigestCache(self.site.digests_dir))
+        reader = SourceReader(self._access, self._digests)
         return await run_in_thread(reader.list_absolute, inputs, "this worker's host")
 
     async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
-        return await run_in_thread(hash_programs, names, path, setup, DigestCache(self.site.digests_dir))
+        return await run_in_thread(hash_programs, names, path, setup, self._digests)
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         return await run_in_thread(Workspace(self.site, ref, project).fill, plan)

@@ -166,21 +166,26 @@ class JobLogFollower:
             size = 0
             for stream, data, missing in self._reader.read(max_bytes):
                 size += len(data)
-                text = self._stream_redactors[stream].feed(data)
-                if text or missing:
-                    self._pending.append((stream, text, missing))
+                self._buffer(stream, self._stream_redactors[stream].feed(data), missing)
             self._remaining_bytes -= size
             return size
 
     def _read_rest(self) -> None:
         while self._remaining_bytes > 0 and self._read_chunk(min(self._remaining_bytes, POLL_READ_BYTES)):
             pass
-        self._reader.skip_to_tail(tail_bytes=LIVE_LOG_BYTES)
-        remaining = 4 * LIVE_LOG_BYTES  # A fixed limit, so that a job cannot prolong this by modifying its log files.
-        while remaining > 0 and (size := self._read_chunk(POLL_READ_BYTES)):
-            remaining -= size
+        if self.is_truncated:
+            self._reader.skip_to_tail(tail_bytes=LIVE_LOG_BYTES)
+            remaining = 4 * LIVE_LOG_BYTES  # A fixed limit, so that a job cannot prolong this by modifying its files.
+            while remaining > 0 and (size := self._read_chunk(POLL_READ_BYTES)):
+                remaining -= size
         for stream in ("stdout", "stderr"):
-            self._pending.append((stream, self._stream_redactors[stream].feed(b"", final=True), 0))
+            self._buffer(stream, self._stream_redactors[stream].feed(b"", final=True), 0)
+
+    def _buffer(self, stream: Literal["stdout", "stderr"], text: str, missing_bytes: int) -> None:
+        if stream == "stderr":
+            self._stderr_tail = (self._stderr_tail + text)[-STDERR_TAIL_CHARS:]
+        if text or missing_bytes:
+            self._pending.append((stream, text, missing_bytes))
 
     @property
     def read_bytes(self) -> int:
@@ -190,10 +195,4 @@ class JobLogFollower:
     def flush(self) -> None:
         """Forward the job output that `read` has buffered to the attempt's log."""
         while self._pending:
-            stream, text, missing = self._pending.pop(0)
-            if stream == "stderr":
-                self._stderr_tail = (self._stderr_tail + text)[-STDERR_TAIL_CHARS:]
-            if missing:
-                self._assignment.log(stream, text, missing)
-            elif text:
-                self._assignment.log(stream, text)
+            self._assignment.log(*self._pending.pop(0))

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from warrener.core.control_characters import shorten_reason
-from warrener.core.errors import UnavailableError
+from warrener.core.errors import TaskFailedError, UnavailableError
 from warrener.files.base import TargetOutage
 from warrener.messages.usage_and_progress import MAX_JOB_FIELD_CHARS, TargetJobReport
 from warrener.scheduling.attempt_progress import (
@@ -125,7 +125,7 @@ class JobProgressTracker:
         The wait does not count towards the job's timeout, because a cluster's queue may take days.
         """
         if reason is not None:
-            self._assignment.timeout_start_s = float("inf")
+            self.stop_timeout()
             report_wait(self._assignment, reason)
             self._line = ""
         elif self._is_waiting:
@@ -135,7 +135,7 @@ class JobProgressTracker:
         self._is_waiting = reason is not None
         if self._assignment.job is not None and self._assignment.job.job_id:
             # The batch system enforces the limit. Only it knows for how long the job was suspended.
-            self._assignment.timeout_start_s = float("inf")
+            self.stop_timeout()
 
     async def read_with_retry(self, read: Callable[[], T]) -> T:
         """Call `read` in a thread and return its result, retrying for as long as the job's target is unreachable.
@@ -148,10 +148,17 @@ class JobProgressTracker:
             except UnavailableError as error:
                 self._report_outage(str(error))
                 await asyncio.sleep(_POLL_INTERVAL_S)
+            except TaskFailedError:  # The target has answered.
+                self.set_wait_reason(None)
+                raise
             else:
                 self._unreachable_since = None
                 self.set_wait_reason(None)
                 return found
+
+    def stop_timeout(self) -> None:
+        """Keep the time from now on from counting towards the job's timeout."""
+        self._assignment.timeout_start_s = float("inf")
 
     def read(self, *, ended: bool) -> None:
         """Read the progress file if a poll is due or the job has ended."""

@@ -70,8 +70,7 @@ class UrlInputFetcher(AsyncCloseable):
 
     async def list_versions(self, spec: JobSpec, report_wait: WaitReporter) -> dict[str, str]:
         """Return a text for each of a job's objects that changes with its content, by URL."""
-        files = await retry_while_unavailable(partial(self._list, spec), report_wait)
-        return {file.path: f"{file.size_bytes} {file.version}" for file in files}
+        return {file.path: f"{file.size_bytes} {file.version}" for file in await self._list(spec, report_wait)}
 
     async def download(self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter) -> list[Entry]:
         """Download a job's objects into a store, and return their entries. This waits while a server is unavailable."""
@@ -80,7 +79,7 @@ class UrlInputFetcher(AsyncCloseable):
             request = partial(self._download, store, url)
             return await retry_while_unavailable(request, lambda reason: report_wait(reason or activity))
 
-        if not (files := await retry_while_unavailable(partial(self._list, spec), report_wait)):
+        if not (files := await self._list(spec, report_wait)):
             return []
         report_wait(activity := f"downloading inputs: {format_size(sum(file.size_bytes for file in files))}")
         entries = await map_concurrently(fetch, [file.path for file in files], _CONCURRENT_FILES)
@@ -91,7 +90,11 @@ class UrlInputFetcher(AsyncCloseable):
             *(Entry(f"{scheme}:/{name}", "link", target=f"../{scheme}/{name}") for scheme, name in buckets),
         ]
 
-    async def _list(self, spec: JobSpec) -> list[DirectoryManifestEntry]:
+    async def _list(self, spec: JobSpec, report_wait: WaitReporter) -> list[DirectoryManifestEntry]:
+        urls = [*filter(is_url, spec.inputs)]
+        return await retry_while_unavailable(partial(self._list_urls, urls, spec), report_wait) if urls else []
+
+    async def _list_urls(self, urls: Sequence[str], spec: JobSpec) -> list[DirectoryManifestEntry]:
         files: dict[str, DirectoryManifestEntry] = {}
         outputs = PathPatterns(spec.outputs)
 
@@ -105,8 +108,7 @@ class UrlInputFetcher(AsyncCloseable):
                     if not matches.isdisjoint(iter_stems(file.path)) and get_input_path(file.path) not in outputs:
                         files[file.path] = file
 
-        if urls := [*filter(is_url, spec.inputs)]:
-            await map_concurrently(add, urls, _CONCURRENT_FILES)
+        await map_concurrently(add, urls, _CONCURRENT_FILES)
         return [*files.values()]
 
     async def _list_if_permitted(self, pattern: str) -> Sequence[DirectoryManifestEntry]:
