@@ -19,8 +19,14 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, ValidationInfo, field_validator
-from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
+from pydantic import (
+    AfterValidator,
+    BeforeValidator,
+    Field,
+    ValidationError,
+    ValidationInfo,
+    field_validator,
+)
 
 from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
@@ -620,7 +626,7 @@ class SchedulerSettings(CommonSettings):
     shards: int = Field(default=64, ge=1, le=1024)
     """The number of shards, which is fixed when the installation is created.
 
-    More shards spread runs more evenly over the schedulers, but need more queues.
+    More shards spread runs more evenly over the schedulers, but need more queues. An embedded server creates one.
     """
     shard_lease: PositiveDuration = timedelta(seconds=6)
     """How long an unresponsive scheduler keeps its shards.
@@ -730,48 +736,23 @@ def _is_target_setting(name: str) -> bool:
     return name in others or name.startswith(("target", "batch_", "ssh"))
 
 
-class _FileVariableSource(InitSettingsSource):
-    """Reads the files that `WARRENER_<SETTING>_FILE` variables name."""
-
-    def __call__(self) -> dict[str, Any]:
-        unset = (name for name in self.settings_cls.model_fields if name not in self.current_state)
-        variables = {_PREFIX + name.upper(): name for name in unset}
-        return {variables[name]: text for name, text in read_setting_files(os.environ, variables).items()}
-
-
-class _PresetSettingsSource(InitSettingsSource):
-    """Provides the defaults of the preset that the other sources have selected."""
-
-    def __call__(self) -> dict[str, Any]:
-        return dict(PRESETS.get(self.current_state.get("preset", "laptop"), {}))
-
-
-class Settings(
-    AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, SerfAgentSettings, BaseSettings
-):
+class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, GatewaySettings, SerfAgentSettings):
     """All settings of a service. A component that needs only one group of settings accepts that group's class.
 
     Each value comes from the first of these sources that has it: a keyword argument, the file that a `_FILE` variable
     names, an environment variable, the preset, and the field's default.
     """
 
-    model_config = SettingsConfigDict(env_prefix=_PREFIX, enable_decoding=False, extra="ignore", defer_build=True)
+    def __init__(self, /, **values: Any) -> None:
+        super().__init__(**self._add_environment(values))
 
     @classmethod
-    def settings_customise_sources(
-        cls,
-        settings_cls: type[BaseSettings],
-        init_settings: PydanticBaseSettingsSource,
-        env_settings: PydanticBaseSettingsSource,
-        *_args: PydanticBaseSettingsSource,
-        **_kwargs: PydanticBaseSettingsSource,
-    ) -> tuple[PydanticBaseSettingsSource, ...]:
-        return (
-            init_settings,
-            _FileVariableSource(settings_cls, {}),
-            env_settings,
-            _PresetSettingsSource(settings_cls, {}),
-        )
+    def _add_environment(cls, values: dict[str, Any]) -> dict[str, Any]:
+        """Complete the keyword arguments from the other sources."""
+        names = {_PREFIX + name.upper(): name for name in cls.model_fields if name not in values}
+        texts = os.environ | read_setting_files(os.environ, names)
+        values = values | {name: texts[variable] for variable, name in names.items() if variable in texts}
+        return {**PRESETS.get(values.get("preset", "laptop"), {}), **values}
 
     @classmethod
     def read(cls, **overrides: Any) -> Self:
@@ -825,7 +806,7 @@ class Settings(
     def _reject_unknown_variables(cls, environ: Mapping[str, str]) -> None:
         """Raise `InvalidSettingsError` for unknown `WARRENER_` variables, so that a typo is not silently ignored.
 
-        A setting in lower case is rejected too. pydantic would read it, but it would not be hidden from subprocesses.
+        A setting in lower case is rejected too.
         """
         known = _list_variables(cls.model_fields) | _NON_SETTING_VARIABLES
         unknown = sorted(name for name in environ.keys() - known if name.startswith(_PREFIX) or name.upper() in known)

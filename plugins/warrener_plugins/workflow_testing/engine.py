@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any
 
 import structlog
-from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
 
 from warrener.broker.factory import open_broker
 from warrener.client.gateway_address import build_gateway_address
@@ -59,14 +58,8 @@ class _IsolatedSettings(Settings):
     """Settings that ignore the environment, so that a test cannot reach the user's installation."""
 
     @classmethod
-    def settings_customise_sources(
-        cls,
-        settings_cls: type[BaseSettings],  # noqa: ARG003
-        init_settings: PydanticBaseSettingsSource,
-        *_args: PydanticBaseSettingsSource,
-        **_kwargs: PydanticBaseSettingsSource,
-    ) -> tuple[PydanticBaseSettingsSource, ...]:
-        return (init_settings,)
+    def _add_environment(cls, values: dict[str, Any]) -> dict[str, Any]:
+        return values
 
 
 @contextmanager
