@@ -94,9 +94,7 @@ def test_client_imports_only_message_modules_that_it_needs() -> None:
         "import sys, warrener.client.sync_client; "
         "print(*(name for name in sys.modules if 'warrener.messages.' in name))"
     )
-    assert set(printed_by(script).split()) == {
-        f"warrener.messages.{name}" for name in ("base", "heartbeats", "usage_and_progress")
-    }
+    assert set(printed_by(script).split()) == {f"warrener.messages.{name}" for name in ("base", "usage_and_progress")}
 
 
 @pytest.mark.parametrize("args", [["runs"], ["status", "01h8xk2m"]])

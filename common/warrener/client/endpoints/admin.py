@@ -8,21 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from warrener.api.admin import (
-    GatewayHealthView,
-    GossipMemberView,
-    ScalingGroupView,
-    WorkerView,
-)
-from warrener.api.alerts import (
-    AlertDetailView,
-    AlertView,
-    DeadLetterReasonView,
-    EmailAddressView,
-)
-from warrener.api.audit import AuditEventView
+from warrener import api
 from warrener.api.login import LoginOptionsView, LoginTokenView, LoginUrlView
-from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import as_list, build_path
 
@@ -30,7 +17,7 @@ from warrener.client.requests import as_list, build_path
 class AdminApi(ClientApiBase):
     """The client methods that administer the installation."""
 
-    async def get_health(self) -> GatewayHealthView:
+    async def get_health(self) -> api.admin.GatewayHealthView:
         """Return whether the gateway can reach the database and the broker.
 
         Raises:
@@ -65,44 +52,48 @@ class AdminApi(ClientApiBase):
         """
         return await self._post(LoginTokenView, "/login", {"code": code, "verifier": verifier}, idempotent=False)
 
-    async def list_members(self) -> list[GossipMemberView]:
+    async def list_members(self) -> list[api.admin.GossipMemberView]:
         """List the members of the gossip pool that the gateway knows about."""
-        return await self._get(list[GossipMemberView], "/members")
+        return await self._get(list[api.admin.GossipMemberView], "/members")
 
-    async def get_overview(self, *, since: datetime | None = None) -> OverviewView:
+    async def get_overview(self, *, since: datetime | None = None) -> api.overview.OverviewView:
         """Return the numbers of runs, the failures since a time (by default 24 hours ago), and the services' health."""
-        return await self._get(OverviewView, "/overview", since=since and since.isoformat())
+        return await self._get(api.overview.OverviewView, "/overview", since=since and since.isoformat())
 
-    async def list_queues(self) -> list[QueueView]:
+    async def list_queues(self) -> list[api.overview.QueueView]:
         """List the task queues with their backlogs, starting with the one whose oldest task has waited longest."""
-        return await self._get(list[QueueView], "/queues")
+        return await self._get(list[api.overview.QueueView], "/queues")
 
-    async def list_host_failures(self, *, since: datetime | None = None, rates: bool = False) -> HostFailureList:
+    async def list_host_failures(
+        self, *, since: datetime | None = None, rates: bool = False
+    ) -> api.overview.HostFailureList:
         """List the attempts that have failed since a time (by default 24 hours ago), grouped by host.
 
         With `rates`, each host also has its `failure_rate` and the number of attempts that `succeeded`.
         """
-        return await self._get(HostFailureList, "/host-failures", since=since and since.isoformat(), rates=rates)
+        return await self._get(
+            api.overview.HostFailureList, "/host-failures", since=since and since.isoformat(), rates=rates
+        )
 
-    async def list_workers(self, *, tasks: bool = False) -> list[WorkerView]:
+    async def list_workers(self, *, tasks: bool = False) -> list[api.admin.WorkerView]:
         """List the workers that have sent a heartbeat within the last hour, optionally with their `tasks`."""
-        return await self._get(list[WorkerView], "/workers", tasks=tasks or None)
+        return await self._get(list[api.admin.WorkerView], "/workers", tasks=tasks or None)
 
-    async def get_worker(self, name: str) -> WorkerView:
+    async def get_worker(self, name: str) -> api.admin.WorkerView:
         """Return a worker with the tasks that occupy its slots.
 
         Raises:
             NotFoundError: If the worker has not sent a heartbeat within the last hour.
         """
-        return await self._get(WorkerView, build_path("workers", name))
+        return await self._get(api.admin.WorkerView, build_path("workers", name))
 
-    async def list_scaling_groups(self) -> list[ScalingGroupView]:
+    async def list_scaling_groups(self) -> list[api.admin.ScalingGroupView]:
         """List the scaling groups that autoscalers manage."""
-        return await self._get(list[ScalingGroupView], "/scaling-groups")
+        return await self._get(list[api.admin.ScalingGroupView], "/scaling-groups")
 
-    async def list_dead_letter_reasons(self, *, limit: int = 100) -> list[DeadLetterReasonView]:
+    async def list_dead_letter_reasons(self, *, limit: int = 100) -> list[api.alerts.DeadLetterReasonView]:
         """Count the dead letters for each of the `limit` most frequent reasons."""
-        return await self._get(list[DeadLetterReasonView], "/dead-letters/reasons", limit=limit)
+        return await self._get(list[api.alerts.DeadLetterReasonView], "/dead-letters/reasons", limit=limit)
 
     async def list_audit_events(
         self,
@@ -115,7 +106,7 @@ class AdminApi(ClientApiBase):
         until: datetime | None = None,
         before: int | None = None,
         limit: int = 50,
-    ) -> list[AuditEventView]:
+    ) -> list[api.audit.AuditEventView]:
         """List the requests that changed something or tried to, newest first.
 
         Args:
@@ -129,7 +120,7 @@ class AdminApi(ClientApiBase):
             limit: The maximum number of events.
         """
         return await self._get(
-            list[AuditEventView], "/audit-events", project=project, user=user, search=search,
+            list[api.audit.AuditEventView], "/audit-events", project=project, user=user, search=search,
             rejected_only=rejected_only, since=since and since.isoformat(), until=until and until.isoformat(),
             before=before, limit=limit,
         )  # fmt: skip
@@ -144,7 +135,7 @@ class AdminApi(ClientApiBase):
         owner: str | None = None,
         before: int | None = None,
         limit: int = 50,
-    ) -> list[AlertView]:
+    ) -> list[api.alerts.AlertView]:
         """List alerts, newest first.
 
         Args:
@@ -157,7 +148,7 @@ class AdminApi(ClientApiBase):
             limit: The maximum number of alerts.
         """
         return await self._get(
-            list[AlertView],
+            list[api.alerts.AlertView],
             "/alerts",
             open_only=open_only,
             kind=as_list(kind),
@@ -168,49 +159,51 @@ class AdminApi(ClientApiBase):
             limit=limit,
         )
 
-    async def get_alert(self, alert_id: int) -> AlertDetailView:
+    async def get_alert(self, alert_id: int) -> api.alerts.AlertDetailView:
         """Return an alert with its details."""
-        return await self._get(AlertDetailView, build_path("alerts", alert_id))
+        return await self._get(api.alerts.AlertDetailView, build_path("alerts", alert_id))
 
-    async def ack_alert(self, alert_id: int, *, by: str, note: str = "") -> AlertView:
+    async def ack_alert(self, alert_id: int, *, by: str, note: str = "") -> api.alerts.AlertView:
         """Acknowledge an alert, to record that the user `by` is handling it.
 
         Raises:
             ConflictError: If the alert was already acknowledged.
         """
         body = {"by": by, "note": note}
-        return await self._post(AlertView, build_path("alerts", alert_id, "ack"), body, idempotent=False)
+        return await self._post(api.alerts.AlertView, build_path("alerts", alert_id, "ack"), body, idempotent=False)
 
-    async def send_test_alert(self) -> AlertDetailView:
+    async def send_test_alert(self) -> api.alerts.AlertDetailView:
         """Send a test alert. Poll `get_alert` until all of its notifications have finished to see the outcome."""
-        return await self._post(AlertDetailView, "/alerts/test", idempotent=False)
+        return await self._post(api.alerts.AlertDetailView, "/alerts/test", idempotent=False)
 
-    async def list_email_addresses(self, *, after: str = "") -> list[EmailAddressView]:
+    async def list_email_addresses(self, *, after: str = "") -> list[api.alerts.EmailAddressView]:
         """List up to 1,000 email addresses, sorted by owner and starting after the owner `after`."""
-        return await self._get(list[EmailAddressView], "/email-addresses", after=after)
+        return await self._get(list[api.alerts.EmailAddressView], "/email-addresses", after=after)
 
-    async def set_email_address(self, address: str, *, owner: str | None = None) -> EmailAddressView:
+    async def set_email_address(self, address: str, *, owner: str | None = None) -> api.alerts.EmailAddressView:
         """Set a new email address for an owner, and send a confirmation code to it. This is for administrators.
 
         Raises:
             InvalidRequestError: If the request is rejected, for example because `owner` is missing.
         """
         return await self._post(
-            EmailAddressView, "/email-addresses", {"address": address, "owner": owner}, idempotent=False
+            api.alerts.EmailAddressView, "/email-addresses", {"address": address, "owner": owner}, idempotent=False
         )
 
-    async def confirm_email_address(self, code: str) -> EmailAddressView:
+    async def confirm_email_address(self, code: str) -> api.alerts.EmailAddressView:
         """Confirm an email address with the code that was sent to it, so that it receives its owner's emails.
 
         Raises:
             NotFoundError: If the code is unknown.
         """
-        return await self._post(EmailAddressView, "/email-addresses/confirm", {"code": code}, idempotent=False)
+        return await self._post(
+            api.alerts.EmailAddressView, "/email-addresses/confirm", {"code": code}, idempotent=False
+        )
 
-    async def remove_email_address(self, owner: str) -> EmailAddressView:
+    async def remove_email_address(self, owner: str) -> api.alerts.EmailAddressView:
         """Delete an owner's confirmed and pending email addresses. This is for administrators.
 
         Raises:
             NotFoundError: If the owner has no address.
         """
-        return await self._delete(EmailAddressView, build_path("email-addresses", owner))
+        return await self._delete(api.alerts.EmailAddressView, build_path("email-addresses", owner))

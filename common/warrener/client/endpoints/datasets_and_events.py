@@ -7,17 +7,7 @@ from collections.abc import Iterable, Mapping
 from secrets import token_hex
 from typing import Any, Literal
 
-from warrener.api.datasets_and_events import (
-    AffectedCountResponse,
-    DatasetDetailView,
-    DatasetVersionView,
-    DatasetView,
-    ResultCacheEntryView,
-    ResultCacheStatsView,
-    StoredEventsResponse,
-    SubscriptionEventPage,
-    TaskCallbackResponse,
-)
+from warrener import api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
 from warrener.core.json_utils import Json
@@ -26,7 +16,9 @@ from warrener.core.json_utils import Json
 class DatasetAndEventApi(ClientApiBase):
     """The client methods for datasets and events."""
 
-    async def announce(self, /, dataset: str, *, project: str | None = None, **extra: Any) -> DatasetVersionView:
+    async def announce(
+        self, /, dataset: str, *, project: str | None = None, **extra: Any
+    ) -> api.datasets_and_events.DatasetVersionView:
         """Announce a new version of a dataset partition.
 
         Args:
@@ -39,26 +31,28 @@ class DatasetAndEventApi(ClientApiBase):
 
     async def announce_many(
         self, announcements: Iterable[Mapping[str, Json]], *, project: str | None = None
-    ) -> list[DatasetVersionView]:
+    ) -> list[api.datasets_and_events.DatasetVersionView]:
         """Announce up to 1,000 versions in one transaction. Each has the fields of `DatasetAnnouncementRequest`."""
         keyed = [{**item, "key": item.get("key") or token_hex(10)} for item in announcements]  # Keys make retries safe.
         body = {"by": self._owner, "announcements": keyed, "run": os.environ.get("WARRENER_RUN") or None}
-        return await self._post(list[DatasetVersionView], "/announcements", body, project=project)
+        return await self._post(
+            list[api.datasets_and_events.DatasetVersionView], "/announcements", body, project=project
+        )
 
     async def retract(
         self, dataset: str, *, version: int | None = None, reason: str = "", project: str | None = None
-    ) -> DatasetVersionView:
+    ) -> api.datasets_and_events.DatasetVersionView:
         """Retract a version of a dataset partition, by default the newest, so that it is no longer used.
 
         Raises:
             NotFoundError: If there is no such version.
         """
         body = {"by": self._owner, "dataset": dataset, "version": version, "reason": reason}
-        return await self._post(DatasetVersionView, "/retractions", body, project=project)
+        return await self._post(api.datasets_and_events.DatasetVersionView, "/retractions", body, project=project)
 
     async def check_dataset(
         self, dataset: str, checks: Mapping[str, str], *, version: int | None = None, project: str | None = None
-    ) -> DatasetVersionView:
+    ) -> api.datasets_and_events.DatasetVersionView:
         """Record the results of checks on a version of a dataset partition.
 
         Args:
@@ -71,13 +65,17 @@ class DatasetAndEventApi(ClientApiBase):
             NotFoundError: If there is no such version.
         """
         body = {"by": self._owner, "dataset": dataset, "version": version, "checks": dict(checks)}
-        return await self._post(DatasetVersionView, "/checks", body, project=project)
+        return await self._post(api.datasets_and_events.DatasetVersionView, "/checks", body, project=project)
 
-    async def list_datasets(self, *, project: str | None = None, after: str = "") -> list[DatasetView]:
+    async def list_datasets(
+        self, *, project: str | None = None, after: str = ""
+    ) -> list[api.datasets_and_events.DatasetView]:
         """List up to 1,000 datasets, starting after the name `after`."""
-        return await self._get(list[DatasetView], "/datasets", project=project, after=after)
+        return await self._get(list[api.datasets_and_events.DatasetView], "/datasets", project=project, after=after)
 
-    async def get_dataset(self, /, path: str, *, project: str | None = None, **extra: Any) -> DatasetDetailView:
+    async def get_dataset(
+        self, /, path: str, *, project: str | None = None, **extra: Any
+    ) -> api.datasets_and_events.DatasetDetailView:
         """Return a dataset or one of its partitions, with its newest versions.
 
         Args:
@@ -88,7 +86,9 @@ class DatasetAndEventApi(ClientApiBase):
         Raises:
             NotFoundError: If there is no such dataset or partition.
         """
-        return await self._get(DatasetDetailView, "/dataset", project=project, path=path, **extra)
+        return await self._get(
+            api.datasets_and_events.DatasetDetailView, "/dataset", project=project, path=path, **extra
+        )
 
     async def get_provenance(
         self, run: str, output_format: Literal["ro-crate", "prov-json"] = "ro-crate"
@@ -103,15 +103,19 @@ class DatasetAndEventApi(ClientApiBase):
 
     async def signal(
         self, name: str, event: Json = None, *, key: str | None = None, project: str | None = None
-    ) -> StoredEventsResponse:
+    ) -> api.datasets_and_events.StoredEventsResponse:
         """Send a named event to the tasks that are waiting for that name.
 
         A task that starts waiting later also receives it, if the signal is within the task's look-back period.
         """
         body = {"name": name, "key": key, "event": event}
-        return await self._post(StoredEventsResponse, "/signals", body, idempotent=False, project=project)
+        return await self._post(
+            api.datasets_and_events.StoredEventsResponse, "/signals", body, idempotent=False, project=project
+        )
 
-    async def ingest(self, source: str, bodies: Iterable[str], *, project: str | None = None) -> StoredEventsResponse:
+    async def ingest(
+        self, source: str, bodies: Iterable[str], *, project: str | None = None
+    ) -> api.datasets_and_events.StoredEventsResponse:
         """Store up to 1,000 events for an event source.
 
         Args:
@@ -126,34 +130,49 @@ class DatasetAndEventApi(ClientApiBase):
         events = [{"body": body, "id": token_hex(10)} for body in bodies]  # IDs make retries safe.
         request = {"events": events, "run": os.environ.get("WARRENER_RUN") or None}
         return await self._post(
-            StoredEventsResponse, build_path("sources", source, "batches"), request, project=project
+            api.datasets_and_events.StoredEventsResponse,
+            build_path("sources", source, "batches"),
+            request,
+            project=project,
         )
 
-    async def complete(self, token: str, output: Json = None, *, error: str | None = None) -> TaskCallbackResponse:
+    async def complete(
+        self, token: str, output: Json = None, *, error: str | None = None
+    ) -> api.datasets_and_events.TaskCallbackResponse:
         """Complete the deferred task that has this callback token, with an output or with an error message.
 
         Raises:
             NotFoundError: If the token is unknown.
         """
         return await self._post(
-            TaskCallbackResponse, build_path("callbacks", token), {"output": output, "error": error}
+            api.datasets_and_events.TaskCallbackResponse,
+            build_path("callbacks", token),
+            {"output": output, "error": error},
         )
 
-    async def get_cache_stats(self, *, project: str | None = None) -> ResultCacheStatsView:
+    async def get_cache_stats(self, *, project: str | None = None) -> api.datasets_and_events.ResultCacheStatsView:
         """Return the statistics of a project's result cache."""
-        return await self._get(ResultCacheStatsView, "/cache", project=project)
+        return await self._get(api.datasets_and_events.ResultCacheStatsView, "/cache", project=project)
 
-    async def list_cache_entries(self, *, project: str | None = None, after: str = "") -> list[ResultCacheEntryView]:
+    async def list_cache_entries(
+        self, *, project: str | None = None, after: str = ""
+    ) -> list[api.datasets_and_events.ResultCacheEntryView]:
         """List up to 200 entries of the result cache, starting after the key `after`."""
-        return await self._get(list[ResultCacheEntryView], "/cache/entries", project=project, after=after)
+        return await self._get(
+            list[api.datasets_and_events.ResultCacheEntryView], "/cache/entries", project=project, after=after
+        )
 
-    async def invalidate_cache(self, /, *, project: str | None = None, **filters: Any) -> AffectedCountResponse:
+    async def invalidate_cache(
+        self, /, *, project: str | None = None, **filters: Any
+    ) -> api.datasets_and_events.AffectedCountResponse:
         """Delete the cached results that match all `filters`, which are the fields of `InvalidateCacheRequest`."""
-        return await self._post(AffectedCountResponse, "/cache/invalidations", filters, project=project)
+        return await self._post(
+            api.datasets_and_events.AffectedCountResponse, "/cache/invalidations", filters, project=project
+        )
 
     async def poll_events(
         self, subscription: str, *, after: int | None = None, wait_s: float = 0, project: str | None = None
-    ) -> SubscriptionEventPage:
+    ) -> api.datasets_and_events.SubscriptionEventPage:
         """Return the next events of a subscription.
 
         Args:
@@ -167,4 +186,6 @@ class DatasetAndEventApi(ClientApiBase):
             ConflictError: If some of the requested events have already been deleted.
         """
         path = build_path("subscriptions", subscription, "events")
-        return await self._get(SubscriptionEventPage, path, project=project, after=after, wait_s=wait_s)
+        return await self._get(
+            api.datasets_and_events.SubscriptionEventPage, path, project=project, after=after, wait_s=wait_s
+        )

@@ -6,8 +6,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, cast
 
-from warrener.api.admin import ApplyResponse, ObjectChange
-from warrener.api.datasets_and_events import AffectedCountResponse, EventDeliveryView
+from warrener import api
 from warrener.api.kinds import Verb, load_model, parse_reference
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import LARGE_TIMEOUT_S, TIMEOUT_S, HttpRequest, build_path
@@ -38,7 +37,7 @@ class ObjectApi(ClientApiBase):
 
     async def apply(
         self, file: Mapping[str, Json], *, project: str | None = None, dry_run: bool = False
-    ) -> ApplyResponse:
+    ) -> api.admin.ApplyResponse:
         """Create or replace objects, either all or none. Objects that `file` does not name are left alone.
 
         Args:
@@ -50,11 +49,11 @@ class ObjectApi(ClientApiBase):
             InvalidWorkflowError: If a definition is invalid. Each problem starts with its path in `file`.
         """
         body = {"by": self._owner, "file": dict(file), "dry_run": dry_run}
-        return await self._post(ApplyResponse, "/apply", body, project=project)
+        return await self._post(api.admin.ApplyResponse, "/apply", body, project=project)
 
-    async def delete(self, reference: str, *, project: str | None = None) -> ObjectChange:
+    async def delete(self, reference: str, *, project: str | None = None) -> api.admin.ObjectChange:
         """Delete an object, such as `limit/gpu`. Raise `ConflictError` if a source or a target is still needed."""
-        return cast("ObjectChange", await self._send_verb("delete", reference, project))
+        return cast("api.admin.ObjectChange", await self._send_verb("delete", reference, project))
 
     async def pause(
         self,
@@ -86,7 +85,7 @@ class ObjectApi(ClientApiBase):
 
     async def list_history(
         self, /, reference: str, *, project: str | None = None, **query: Any
-    ) -> list[EventDeliveryView]:
+    ) -> list[api.datasets_and_events.EventDeliveryView]:
         """Return the latest events of `source/NAME` or `trigger/WORKFLOW`, with their outcomes.
 
         `query` may contain an `outcome`, a `limit`, and the offset `before` which to start.
@@ -95,20 +94,24 @@ class ObjectApi(ClientApiBase):
 
     async def replay(
         self, reference: str, *, offsets: Iterable[int] = (), project: str | None = None
-    ) -> AffectedCountResponse:
+    ) -> api.datasets_and_events.AffectedCountResponse:
         """Process the dead letters of a source or trigger again, or publish the message `dead-letter/ID` again.
 
         `offsets` selects the dead letters of a source or trigger. Without offsets, the first 10,000 are selected.
         """
         return cast(
-            "AffectedCountResponse", await self._send_verb("replay", reference, project, offsets=[*offsets] or None)
+            "api.datasets_and_events.AffectedCountResponse",
+            await self._send_verb("replay", reference, project, offsets=[*offsets] or None),
         )
 
     async def discard(
         self, reference: str, *, offsets: Iterable[int] = (), project: str | None = None
-    ) -> AffectedCountResponse:
+    ) -> api.datasets_and_events.AffectedCountResponse:
         """Discard the dead letters of a source or trigger, which are selected as for `replay`."""
-        return cast("AffectedCountResponse", await self._send_verb("discard", reference, project, offsets=[*offsets]))
+        return cast(
+            "api.datasets_and_events.AffectedCountResponse",
+            await self._send_verb("discard", reference, project, offsets=[*offsets]),
+        )
 
     async def _send_verb(self, verb: Verb, text: str, project: str | None, /, **given: Json) -> Any:
         reference = parse_reference(verb, text)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Literal
 from urllib.parse import quote
 
-from warrener.api.pools import WorkerPoolChangeResponse, WorkerPoolView
+from warrener import api
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.core.json_utils import Json
 
@@ -14,13 +14,13 @@ from warrener.core.json_utils import Json
 class PoolApi(ClientApiBase):
     """The methods that manage worker pools."""
 
-    async def list_pools(self) -> list[WorkerPoolView]:
+    async def list_pools(self) -> list[api.pools.WorkerPoolView]:
         """List all worker pools, including `default` and the revoked ones."""
-        return await self._get(list[WorkerPoolView], "/pools")
+        return await self._get(list[api.pools.WorkerPoolView], "/pools")
 
     async def add_pool(
         self, name: str, projects: Sequence[str] | Literal["all"], *, requires_containers: bool = False
-    ) -> WorkerPoolChangeResponse:
+    ) -> api.pools.WorkerPoolChangeResponse:
         """Create a worker pool, or replace a revoked one. Its broker user, `users[0]`, must be created separately.
 
         Args:
@@ -36,7 +36,7 @@ class PoolApi(ClientApiBase):
             "projects": None if projects == "all" else projects,
             "requires_containers": requires_containers,
         }
-        return await self._post(WorkerPoolChangeResponse, "/pools", body, idempotent=False)
+        return await self._post(api.pools.WorkerPoolChangeResponse, "/pools", body, idempotent=False)
 
     async def update_pool(
         self,
@@ -44,7 +44,7 @@ class PoolApi(ClientApiBase):
         *,
         projects: Sequence[str] | Literal["all"] | None = None,
         requires_containers: bool | None = None,
-    ) -> WorkerPoolChangeResponse:
+    ) -> api.pools.WorkerPoolChangeResponse:
         """Change the options of `add_pool` that are not `None`.
 
         Raises:
@@ -53,9 +53,9 @@ class PoolApi(ClientApiBase):
         body: dict[str, Json] = {"requires_containers": requires_containers}
         if projects is not None:
             body["projects"] = None if projects == "all" else projects
-        return await self._post(WorkerPoolChangeResponse, _format_path(name, "update"), body)
+        return await self._post(api.pools.WorkerPoolChangeResponse, _format_path(name, "update"), body)
 
-    async def rotate_pool(self, name: str, *, finish: bool = False) -> WorkerPoolChangeResponse:
+    async def rotate_pool(self, name: str, *, finish: bool = False) -> api.pools.WorkerPoolChangeResponse:
         """Give a pool another broker user, or with `finish`, stop accepting all but the newest one.
 
         Raises:
@@ -63,16 +63,16 @@ class PoolApi(ClientApiBase):
             ConflictError: If the pool is revoked.
         """
         return await self._post(
-            WorkerPoolChangeResponse, _format_path(name, "rotate"), {"finish": finish}, idempotent=False
+            api.pools.WorkerPoolChangeResponse, _format_path(name, "rotate"), {"finish": finish}, idempotent=False
         )
 
-    async def revoke_pool(self, name: str) -> WorkerPoolChangeResponse:
+    async def revoke_pool(self, name: str) -> api.pools.WorkerPoolChangeResponse:
         """Stop sending work to a pool, and ignore its messages.
 
         Raises:
             NotFoundError: If there is no such pool.
         """
-        return await self._post(WorkerPoolChangeResponse, _format_path(name, "revoke"))
+        return await self._post(api.pools.WorkerPoolChangeResponse, _format_path(name, "revoke"))
 
 
 def _format_path(name: str, action: str) -> str:

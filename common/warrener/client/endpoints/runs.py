@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
-from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
+from warrener import api
 from warrener.api.runs import (
     ArchivedRunView,
     BulkCommandResult,
@@ -37,7 +37,6 @@ from warrener.api.tasks import (
     TaskSortOrder,
     TimedTaskList,
 )
-from warrener.api.workflows import WorkflowDetailView
 from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.run_files import RunFileApi
@@ -532,13 +531,13 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         return await self._get(StatsView, "/stats", workflow=workflow, since=format_past_time("since", since))
 
-    async def get_graph(self, run: str) -> RunGraphView:
+    async def get_graph(self, run: str) -> api.run_graphs.RunGraphView:
         """Return a run's tasks as at most 60 groups, with their counts by state and the edges between them."""
-        return await self._get(RunGraphView, build_path("runs", run, "graph"))
+        return await self._get(api.run_graphs.RunGraphView, build_path("runs", run, "graph"))
 
     async def get_timeline(
         self, run: str, *, group: str = "", from_s: float | None = None, to_s: float | None = None
-    ) -> RunTimelineView:
+    ) -> api.run_graphs.RunTimelineView:
         """Return when a run's tasks were queued and running, and its critical path.
 
         Args:
@@ -551,11 +550,11 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             NotFoundError: If the run or the group does not exist.
         """
         path = build_path("runs", run, "timeline")
-        return await self._get(RunTimelineView, path, group=group, from_s=from_s, to_s=to_s)
+        return await self._get(api.run_graphs.RunTimelineView, path, group=group, from_s=from_s, to_s=to_s)
 
-    async def get_resources(self, run: str) -> RunResourcesView:
+    async def get_resources(self, run: str) -> api.run_graphs.RunResourcesView:
         """Return the CPU time, memory and disk traffic of each group of a run, together with its requests."""
-        return await self._get(RunResourcesView, build_path("runs", run, "resources"))
+        return await self._get(api.run_graphs.RunResourcesView, build_path("runs", run, "resources"))
 
     async def get_task_dependencies(self, run: str, task: str, *, limit: int = 20) -> TaskDependenciesView:
         """Return up to `limit` tasks that a task depends on directly, and as many that depend on it."""
@@ -771,7 +770,9 @@ class AsyncRun:
         run = await self._client.get_status(self.id, max_tasks=0)
         get, path = self._client._get, build_path("workflows", run.workflow)  # noqa: SLF001 - this is the same client
         try:
-            return (await get(WorkflowDetailView, path, project=run.project, source_run=run.id)).definition or {}
+            return (
+                await get(api.workflows.WorkflowDetailView, path, project=run.project, source_run=run.id)
+            ).definition or {}
         except NotFoundError:
             return {}
 

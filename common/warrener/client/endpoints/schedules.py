@@ -7,16 +7,9 @@ from datetime import date, datetime
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
+from warrener import api
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
-from warrener.api.schedules import (
-    BackfillView,
-    DeployResponse,
-    ScheduleDetailView,
-    ScheduleOccurrencePage,
-    ScheduleView,
-)
-from warrener.api.workflows import WorkflowDetailView, WorkflowPage, WorkflowStateView
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.uploads import ANY_PARAMS, UploadApi
 from warrener.client.requests import HttpRequest, as_dict, build_path, load_definition
@@ -29,7 +22,9 @@ if TYPE_CHECKING:
 class ScheduleApi(UploadApi):
     """The client methods for deployed workflows, schedules and backfills."""
 
-    async def deploy(self, /, workflow: WorkflowSource, *, project: str | None = None, **extra: Any) -> DeployResponse:
+    async def deploy(
+        self, /, workflow: WorkflowSource, *, project: str | None = None, **extra: Any
+    ) -> api.schedules.DeployResponse:
         """Register a workflow under its name, and activate its schedule.
 
         Args:
@@ -44,45 +39,59 @@ class ScheduleApi(UploadApi):
         self._connection.expect_workflow()
         workflow = await self._prepare_file(workflow, ANY_PARAMS, project, dry_run=bool(extra.get("dry_run")))
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
-        response = await self._post(DeployResponse, "/deployments", body, project=project)
+        response = await self._post(api.schedules.DeployResponse, "/deployments", body, project=project)
         warn_of_undeliverable(response.warnings)
         return response
 
-    async def undeploy(self, workflow: str, *, project: str | None = None) -> ScheduleView:
+    async def undeploy(self, workflow: str, *, project: str | None = None) -> api.schedules.ScheduleView:
         """Remove a deployed workflow, which ends its schedule and backfills. Its runs and its history are kept.
 
         Raises:
             NotFoundError: If the workflow is not deployed.
         """
         path = build_path("deployments", workflow)
-        return await self._send(ScheduleView, HttpRequest("DELETE", path, {"by": self._owner, "project": project}))
+        return await self._send(
+            api.schedules.ScheduleView, HttpRequest("DELETE", path, {"by": self._owner, "project": project})
+        )
 
-    async def get_workflow_state(self, workflow: str, *, project: str | None = None) -> WorkflowStateView:
+    async def get_workflow_state(self, workflow: str, *, project: str | None = None) -> api.workflows.WorkflowStateView:
         """Return what a Python workflow keeps between its runs. It is empty if no run has saved anything."""
-        return await self._get(WorkflowStateView, build_path("workflows", workflow, "state"), project=project)
+        return await self._get(
+            api.workflows.WorkflowStateView, build_path("workflows", workflow, "state"), project=project
+        )
 
-    async def clear_workflow_state(self, workflow: str, *, project: str | None = None) -> WorkflowStateView:
+    async def clear_workflow_state(
+        self, workflow: str, *, project: str | None = None
+    ) -> api.workflows.WorkflowStateView:
         """Empty the state of a Python workflow, and return what it was.
 
         Raises:
             ConflictError: If a run is using it.
         """
         path = build_path("workflows", workflow, "state")
-        return await self._send(WorkflowStateView, HttpRequest("DELETE", path, {"project": project}, idempotent=False))
+        return await self._send(
+            api.workflows.WorkflowStateView, HttpRequest("DELETE", path, {"project": project}, idempotent=False)
+        )
 
     async def list_schedules(
         self, *, project: str | None = None, after: str = "", limit: int = MAX_PAGE_SIZE
-    ) -> list[ScheduleView]:
+    ) -> list[api.schedules.ScheduleView]:
         """List deployed workflows, sorted by name and starting after the name `after`."""
-        return await self._get(list[ScheduleView], "/deployments", project=project, after=after, limit=limit)
+        return await self._get(
+            list[api.schedules.ScheduleView], "/deployments", project=project, after=after, limit=limit
+        )
 
-    async def get_schedule(self, workflow: str, *, project: str | None = None, count: int = 5) -> ScheduleDetailView:
+    async def get_schedule(
+        self, workflow: str, *, project: str | None = None, count: int = 5
+    ) -> api.schedules.ScheduleDetailView:
         """Return a deployed workflow with its next `count` scheduled times.
 
         Raises:
             NotFoundError: If the workflow is not deployed.
         """
-        return await self._get(ScheduleDetailView, build_path("deployments", workflow), project=project, count=count)
+        return await self._get(
+            api.schedules.ScheduleDetailView, build_path("deployments", workflow), project=project, count=count
+        )
 
     async def trigger(
         self,
@@ -108,7 +117,7 @@ class ScheduleApi(UploadApi):
 
     async def list_workflows(
         self, *, project: str | None = None, search: str = "", after: str = "", limit: int = 50
-    ) -> WorkflowPage:
+    ) -> api.workflows.WorkflowPage:
         """Return a page of the workflows that are deployed or have runs, with their schedules and latest runs.
 
         Args:
@@ -117,18 +126,20 @@ class ScheduleApi(UploadApi):
             after: The `next` value of the previous page.
             limit: The maximum number of workflows.
         """
-        return await self._get(WorkflowPage, "/workflows", project=project, search=search, after=after, limit=limit)
+        return await self._get(
+            api.workflows.WorkflowPage, "/workflows", project=project, search=search, after=after, limit=limit
+        )
 
     async def get_workflow(
         self, workflow: str, *, project: str | None = None, source_run: str | None = None
-    ) -> WorkflowDetailView:
+    ) -> api.workflows.WorkflowDetailView:
         """Return a workflow with the definition and the parameters that `start_run` would use.
 
         Raises:
             NotFoundError: If the workflow is not deployed and has no runs.
         """
         return await self._get(
-            WorkflowDetailView, build_path("workflows", workflow), project=project, source_run=source_run
+            api.workflows.WorkflowDetailView, build_path("workflows", workflow), project=project, source_run=source_run
         )
 
     async def start_run(
@@ -164,7 +175,7 @@ class ScheduleApi(UploadApi):
 
     async def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50
-    ) -> ScheduleOccurrencePage:
+    ) -> api.schedules.ScheduleOccurrencePage:
         """Return a page of a schedule's history, latest logical time first.
 
         Pass the page's `next` as `before` to get the next page.
@@ -174,12 +185,16 @@ class ScheduleApi(UploadApi):
         """
         path = build_path("deployments", workflow, "occurrences")
         return await self._get(
-            ScheduleOccurrencePage, path, project=project, before=before and before.isoformat(), limit=limit
+            api.schedules.ScheduleOccurrencePage,
+            path,
+            project=project,
+            before=before and before.isoformat(),
+            limit=limit,
         )
 
     async def create_backfill(
         self, /, workflow: str, start: date | str, end: date | str, *, project: str | None = None, **extra: Any
-    ) -> BackfillView:
+    ) -> api.schedules.BackfillView:
         """Start a backfill, which runs a deployed workflow for past logical times.
 
         Args:
@@ -196,21 +211,23 @@ class ScheduleApi(UploadApi):
         """
         # The client chooses the ID, so that retries are safe.
         body = {"by": self._owner, "id": token_hex(6), "from": str(start), "to": str(end), **extra}
-        return await self._post(BackfillView, build_path("deployments", workflow, "backfills"), body, project=project)
+        return await self._post(
+            api.schedules.BackfillView, build_path("deployments", workflow, "backfills"), body, project=project
+        )
 
-    async def get_backfill(self, backfill: str) -> BackfillView:
+    async def get_backfill(self, backfill: str) -> api.schedules.BackfillView:
         """Return the progress of a backfill.
 
         Raises:
             NotFoundError: If there is no such backfill.
         """
-        return await self._get(BackfillView, build_path("backfills", backfill))
+        return await self._get(api.schedules.BackfillView, build_path("backfills", backfill))
 
-    async def cancel_backfill(self, backfill: str) -> BackfillView:
+    async def cancel_backfill(self, backfill: str) -> api.schedules.BackfillView:
         """Cancel a backfill. The runs that it has already started continue.
 
         Raises:
             NotFoundError: If there is no such backfill.
             ConflictError: If the backfill has already ended.
         """
-        return await self._post(BackfillView, build_path("backfills", backfill, "cancel"))
+        return await self._post(api.schedules.BackfillView, build_path("backfills", backfill, "cancel"))
