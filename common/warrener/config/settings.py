@@ -527,6 +527,7 @@ class GatewaySettings(CommonSettings):
     idle_timeout: Duration = timedelta(minutes=5)
     """How long an embedded server stays after its last use, so that the next command starts at once.
 
+    A longer time occupies its memory for longer.
     The default is 0 if the variable `CI` is set, and inside a job of Warrener or of a batch system.
     """
     ui_listen: str = ""

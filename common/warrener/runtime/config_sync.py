@@ -14,8 +14,6 @@ from warrener.config.dynamic import DYNAMIC_SETTINGS, apply_overrides, get_effec
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.membership.factory import open_membership
-from warrener.membership.serf.live_config import ConfigSubscriber
-from warrener.membership.serf.membership import SerfMembership
 from warrener.messages.signing import read_verifier
 from warrener.runtime.logs import set_level
 
@@ -28,6 +26,9 @@ async def sync_dynamic_config(settings: Settings) -> AsyncIterator[None]:
 
     This does nothing unless there is a Serf agent to receive the changes and a public key to verify them.
     """
+    from warrener.membership.serf.live_config import ConfigSubscriber
+    from warrener.membership.serf.membership import SerfMembership
+
     async with open_membership(settings.gossip) as membership:
         try:
             verifier = read_verifier(settings.keys_dir)

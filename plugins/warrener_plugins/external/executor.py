@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -163,5 +164,7 @@ class ExternalSystemsProvider(ExecutorProvider):
     """Makes `warrener up` serve the configured external systems."""
 
     def create_executors(self, settings: Settings) -> dict[str, ExternalJobExecutor]:
+        if not any(name.startswith("WARRENER_EXTERNAL_SYSTEMS") for name in os.environ):
+            return {}  # Building the validator of the settings would delay every local server.
         executors = load_external_executors(ExternalJobSettings.extend(settings))
         return {executor.name: executor for executor in executors}

@@ -8,9 +8,6 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from fastapi.responses import JSONResponse
 
-from warrener_plugins.provenance.collector import RunProvenance
-from warrener_plugins.provenance.prov_json import build_prov_json
-from warrener_plugins.provenance.ro_crate import build_ro_crate
 from warrener_services.gateway.permissions import VIEW_OBJECT
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, requires
@@ -27,6 +24,11 @@ async def get_provenance(run: RunIdParam, gateway: GatewayDep, form: _FormatPara
 
     The document for a large run may be incomplete, in which case it states what was omitted.
     """
+    # Every gateway imports this module when it starts.
+    from warrener_plugins.provenance.collector import RunProvenance
+    from warrener_plugins.provenance.prov_json import build_prov_json
+    from warrener_plugins.provenance.ro_crate import build_ro_crate
+
     facts, now = await gateway.read(lambda tx: RunProvenance(tx, find_run(tx, run))), gateway.clock.now()
     await facts.read_files(SiteFileClient(gateway, facts.run.project))
     return await asyncio.to_thread(

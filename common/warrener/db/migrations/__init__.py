@@ -6,6 +6,7 @@ The first service that starts applies any pending migrations.
 from __future__ import annotations
 
 import importlib
+from collections import defaultdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -52,10 +53,14 @@ def check_schema(connection: Connection) -> None:
     Raises:
         InvalidSettingsError: If a table or column is missing.
     """
-    found = {
-        table: {column["name"] for column in columns}
-        for (_, table), columns in inspect(connection).get_multi_columns().items()
-    }
+    found = defaultdict[str, set[str]](set)
+    if connection.dialect.name == "sqlite":  # Reflection is slow, and a local server does this for every command.
+        query = "SELECT t.name, c.name FROM sqlite_master t, pragma_table_info(t.name) c WHERE t.type = 'table'"
+        for name, column in connection.exec_driver_sql(query).all():
+            found[name].add(column)
+    else:
+        for (_, name), columns in inspect(connection).get_multi_columns().items():
+            found[name].update(column["name"] for column in columns)
     for table in metadata.tables.values():
         if missing := [column.name for column in table.c if column.name not in found.get(table.name, ())]:
             subject = f"column {table.name}.{missing[0]}" if table.name in found else f"table {table.name}"

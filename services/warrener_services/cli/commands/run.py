@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -109,6 +110,7 @@ def run(
     A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
     """
     from warrener.client.embedded import is_target_remote, start_early
+    from warrener_services.cli.generated_code import speed_up_imports
 
     if publish_partial and (detach or in_process):
         raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
@@ -124,8 +126,11 @@ def run(
     if (path := Path(file)).is_file() and not (dry_run and path.suffix == ".py"):
         directory = path.absolute().parent
         ctx.with_resource(start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run))
-    from warrener.client.requests import build_run_request, is_python_workflow
-    from warrener_services.cli.input_parsing import parse_datetime, read_workflow
+    with speed_up_imports("command"):
+        from warrener.client.requests import build_run_request, is_python_workflow
+        from warrener_services.cli.input_parsing import parse_datetime, read_workflow
+
+        import_module("warrener.client.runner")
 
     if not is_python_workflow(file):
         skip_collection_at_exit()

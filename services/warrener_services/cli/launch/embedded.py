@@ -11,16 +11,19 @@ import os
 import socket
 import sys
 import traceback
+from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
 
 from warrener.client.state_directory import ServerClaim, read_record
 from warrener.runtime.gc_tuning import begin_service_imports
+from warrener_services.cli.generated_code import speed_up_imports
 from warrener_services.cli.launch.control import ControlServer
 
 
 def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
     """Run the services until the server is no longer needed."""
+    begin_service_imports()
     for descriptor in (lock_fd, listener_fd):
         os.set_inheritable(int(descriptor), False)
     record = read_record(Path(state))
@@ -29,8 +32,11 @@ def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
     claim = ServerClaim(int(lock_fd), socket.socket(fileno=int(listener_fd)), record)
     control, exit_code = ControlServer(claim, Path(state)), 1
     try:
-        from warrener_services.cli.launch.up import run_embedded
+        with speed_up_imports("gateway"):
+            from warrener_services.cli.launch.up import run_embedded
 
+            _import_fastapi()
+            import_module("warrener_services.gateway.__main__")
         exit_code = run_embedded(claim, control, Path(state), Path(project))
     except BaseException as error:  # noqa: BLE001 - the clients must learn of every failure
         control.announce_failure(error)
@@ -41,6 +47,14 @@ def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
         os._exit(exit_code)
 
 
+def _import_fastapi() -> None:
+    """Import FastAPI without building the validators of its OpenAPI models, which few servers need."""
+    from pydantic import BaseModel
+
+    BaseModel.model_config["defer_build"] = True
+    import_module("fastapi")
+    del BaseModel.model_config["defer_build"]
+
+
 if __name__ == "__main__":
-    begin_service_imports()
     main(*sys.argv[1:])

@@ -50,13 +50,14 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
-from warrener.runtime.gc_tuning import begin_service_imports, end_service_imports
+from warrener.runtime.gc_tuning import end_service_imports
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.sockets import MAX_PATH_BYTES
 from warrener.runtime.ui_address import find_ui_url
 from warrener.scheduling.placement.resources import MIB
+from warrener_services.cli.generated_code import speed_up_imports
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
@@ -108,7 +109,7 @@ def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
 
 
 BROKER = "memory://"
-_SERVICES = ("scheduler", "gossip", "gateway")
+_SERVICES = ("scheduler", "gateway")
 _WORKERS = tuple(SERVICE_BY_KIND.values())
 _EMBEDDED_OPTIONS = {"job_submission": {"on_executor": lambda executor: executor.disable_workers()}}
 _JOB_VARIABLES = (
@@ -122,6 +123,7 @@ _JOB_VARIABLES = (
     JOB_VARIABLE,
 )
 """The variables that mark a CI job or a batch job, which should leave no process behind."""
+_ALERTS_DELAY_S, _MAX_UNPROCESSED_ALERTS = 5.0, 100
 _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
 _LINK_TIMEOUT_S = 5.0
@@ -144,11 +146,8 @@ class _PluginWorker(NamedTuple):
 @cache
 def import_services() -> dict[str, ModuleType]:
     """Import the main modules of the services, and return them by name."""
-    begin_service_imports()
-    try:
+    with speed_up_imports("services"):
         return {name: import_module(f"warrener_services.{name}.__main__") for name in (*_SERVICES, *_WORKERS)}
-    finally:
-        end_service_imports()
 
 
 def run_all_in_one(
@@ -376,7 +375,7 @@ async def _run_services(settings: Settings, control: ControlServer, apps: Sequen
     with suppress(OSError):  # After a crash on a full disk, opening the database needs space.
         (settings.state / RESERVE_FILE).unlink()
     # This connection keeps the in-process broker alive while services start and stop.
-    async with _open_database(settings) as store, open_broker(BROKER, name="up") as broker:
+    async with _open_database(settings, is_up=is_up) as store, open_broker(BROKER, name="up") as broker:
         # The process has one health endpoint for all services.
         services = _OnDemandServices(settings.model_copy(update={"health": OFF}), store, control, apps, is_up=is_up)
         check_ready = partial(_check_ready, settings, services.is_ready)
@@ -466,11 +465,9 @@ class _OnDemandServices:
         control.targets |= self.targets.names
         # The workers stop first, so that the scheduler receives their last reports.
         async with _ServiceGroup() as services, _ServiceGroup() as workers:
-            # The address of an embedded server is gone before an email is read.
-            services.start(modules["gossip"].run(settings, ui_url=find_ui_url(settings) if self._is_up else None))
+            services.start(self._run_gossip())
             # The first reports of the workers need the queues that the scheduler declares.
-            has_started = services.start(modules["scheduler"].run(settings))
-            await has_started.wait()
+            await services.start(modules["scheduler"].run(settings)).wait()
             options = {} if self._is_up else _EMBEDDED_OPTIONS
             started = [workers.start(modules[name].run(local, **options.get(name, {}))) for name in _WORKERS]
             workers.start(self.targets.run())
@@ -499,9 +496,55 @@ class _OnDemandServices:
                 settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT + _NOTIFICATION_TIMEOUT, "server"
             )
 
+    async def _run_gossip(self) -> None:
+        """Run the gossip service, which processes alerts. A short command that raises none does not even import it."""
+        settings = self.settings
+        has_routes = settings.mail_to or settings.webhook or settings.alert_routes
+        # Mistakes in these settings must be reported at once.
+        if not (self._is_up or has_routes or settings.mail_servers != (LOCAL_MAIL_SERVER,)):
+            try:
+                await asyncio.sleep(_ALERTS_DELAY_S)
+            except asyncio.CancelledError:
+                with suppress(StoreUnavailableError):
+                    await self._flush_alerts()
+                raise
+        from warrener_services.gossip import __main__ as gossip
+
+        # The address of an embedded server is gone before an email is read.
+        await gossip.run(settings, ui_url=find_ui_url(settings) if self._is_up else None)
+
+    async def _flush_alerts(self) -> None:
+        name = f"alerts-{secrets.token_hex(8)}"
+        if await self._store.read(_has_alerts_to_send):
+            from warrener_services.gossip.alerting.processor import run_alert_processor
+
+            async with (
+                open_broker(BROKER, name=name) as broker,
+                run_alert_processor(
+                    self.settings,
+                    broker=broker,
+                    process_id=name,
+                    rng=secrets.SystemRandom(),
+                    ui_url=self.settings.public_url,
+                ),
+            ):
+                pass  # It sends what is pending when it stops.
+
     def _build_greeting(self, slots: int, *, has_interrupted_runs: bool = False) -> dict[str, object]:
         shared = {"slots": slots, "target": self._control.configured_target}
         return {"gateway": self.settings.listen_url, "settings": shared, "has_interrupted_runs": has_interrupted_runs}
+
+
+def _has_alerts_to_send(tx: Transaction) -> bool:
+    # Services report that they are healthy when they start. Without an open incident, nobody is told about that.
+    rows = tx.alerts.list_unprocessed(_MAX_UNPROCESSED_ALERTS)
+    latest = tx.alerts.get_latest({row.incident for row in rows})
+    return (
+        len(rows) == _MAX_UNPROCESSED_ALERTS
+        or not all(row.alert.resolved for row in rows)
+        or any(incident.resolved_at is None for incident in latest.values())
+        or bool(tx.notifications.list_due(datetime.now(UTC), 1, include_open=True))
+    )
 
 
 async def _announce_undelivered(store: Store, control: ControlServer, since: datetime) -> None:
@@ -518,11 +561,12 @@ async def _announce_undelivered(store: Store, control: ControlServer, since: dat
 
 
 @asynccontextmanager
-async def _open_database(settings: Settings) -> AsyncIterator[Store]:
+async def _open_database(settings: Settings, *, is_up: bool) -> AsyncIterator[Store]:
     """Open and migrate the database. The services would wait for one that is unavailable, but a file stays so."""
     async with open_store(settings.store_url) as store:
         try:
-            await store.migrate(shards=settings.shards)
+            # A project has one scheduler, which every shard would slow down each time that it starts and stops.
+            await store.migrate(shards=settings.shards if is_up or "shards" in settings.model_fields_set else 1)
         except StoreUnavailableError as error:
             raise StoreRejectedError(f"{error}; check that {settings.state} is writable and has free space") from error
         except (InvalidRequestError, StoreRejectedError) as error:
