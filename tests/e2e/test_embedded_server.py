@@ -241,7 +241,7 @@ def test_server_stays_for_later_commands_until_one_differs(project: Path, monkey
     def run(slots: int) -> int:
         with start_early(project, slots=slots), connect(project, slots=slots) as connection:
             connection.client.submit(workflow).result(timeout=90)
-            assert {worker.slots for worker in connection.client.list_workers()} == {slots}
+            wait_until_sync(lambda: {worker.slots for worker in connection.client.list_workers()} == {slots})
         return get_server_pid(project)
 
     workflow = {"workflow": "w", "tasks": {"a": {"shell": 'echo $$ >> "$PROJECT/starts"'}}}
@@ -285,6 +285,15 @@ def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
             Path(sysconfig.get_path("purelib", "posix_user", {"userbase": tmp_path})).mkdir(parents=True)
     wait_until_sync(lambda: not is_running(server))
     assert state.exists() == (event != "moved")
+
+
+@pytest.mark.slow
+def test_deleting_the_state_directory_ends_a_busy_server_and_its_jobs(project: Path) -> None:
+    with connect(project, keep_running=True) as connection:
+        connection.client.submit("blocking.yaml")
+        processes = [get_server_pid(project), *wait_until_sync(lambda: list_job_pids(project), timeout_s=90)]
+    shutil.rmtree(project / ".warrener", ignore_errors=True)
+    wait_until_sync(lambda: not any(map(is_running, processes)))
 
 
 def test_failed_start_gives_the_reason(project: Path) -> None:

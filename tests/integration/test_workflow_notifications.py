@@ -203,6 +203,11 @@ async def test_embedded_server_notifies_before_it_stops(tmp_path: Path, web: Web
     assert (done.returncode, mail.recipients) == (1, [ADA]), done.stderr
     assert [json.loads(body)["alerts"][0]["error"] for _, body in web.posts] == ["no such file (exit code 3)"]
     assert done.stderr.count("warning: a notification was not delivered") == 1, done.stderr
+    # Without a mail server in the settings, a short run ends before the alert processor has started.
+    terminal = Terminal.create(tmp_path, WARRENER_STATE=str(tmp_path / "other"), WARRENER_IDLE_TIMEOUT="1h")
+    done = await asyncio.to_thread(terminal.run, "run", "w.yaml")
+    assert "Stopped" in await asyncio.to_thread(terminal.check_output, "down")
+    assert (len(web.posts), done.stderr.count("warning: a notification was not delivered")) == (2, 1), done.stderr
     assert "canary" not in done.stdout + done.stderr + (tmp_path / "state/server.log").read_text()
     listed = await asyncio.to_thread(terminal.check_output, "runs", "--failed", "--since", "1h")
     assert "no such file (exit code 3)" in listed
