@@ -31,6 +31,8 @@ class RunThrottle:
     """The number of slots that each child run has borrowed."""
     borrowers: dict[RunId, None] = field(default_factory=dict)
     """The child runs that may be waiting for a slot, in the order of their requests."""
+    may_hold_tasks: bool = True
+    """False if no task was held at some time, and no limit has been reached or changed since."""
 
     @classmethod
     def from_active(cls, limits: Mapping[str, int], tasks: Iterable[Sequence[str]]) -> RunThrottle:
@@ -40,6 +42,7 @@ class RunThrottle:
     def add_active(self, groups: Sequence[str], delta: int) -> None:
         for group in groups:
             self.active[group] += delta
+        self.may_hold_tasks |= self.get_capacity(groups) < 1
 
     def update_lent(self, run: RunId, child: RunThrottle) -> int:
         """Update how many of this run's `max_parallel` slots a child run has borrowed, and return the change."""
@@ -47,7 +50,7 @@ class RunThrottle:
         change = borrowed - self.lent.pop(run, 0)
         if borrowed:
             self.lent[run] = borrowed
-        self.active[""] += change
+        self.add_active([""], change)
         return change
 
     def get_capacity(self, groups: Sequence[str]) -> float:

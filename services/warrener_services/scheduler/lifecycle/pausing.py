@@ -43,12 +43,13 @@ def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], N
             return
         del throttle.borrowers[inner]
         _release_run(tick, inner, start_task)
-    if run in tick.state.runs.paused:
+    if run in tick.state.runs.paused or not (throttle.may_hold_tasks or throttle.parent):
         return
     # The rows that this tick has changed are still in the page, so it must be longer by their number.
     free = max((limit - throttle.active[group] for group, limit in throttle.limits.items()), default=_BATCH_SIZE)
     limit = min(max(1, free) + len(tick.tasks.changed), _BATCH_SIZE)
     stored, has_progressed = tick.tx.tasks.list_held(run, limit, throttle.full_groups), False
+    throttle.may_hold_tasks = bool(stored or tick.throttles.held[run] or throttle.full_groups)
     for row in map(tick.tasks.get_current, (*stored, *tick.throttles.held[run])):
         if not _is_held(row):
             continue

@@ -71,6 +71,8 @@ class ActiveMaps:
 
     _known: dict[TaskRef, ActiveMap] = field(default_factory=dict)
     _waiting: dict[TaskRef, None] = field(default_factory=dict)
+    recent_rows: dict[TaskRef, MapTaskRow] = field(default_factory=dict)
+    """The rows that were saved most recently. Each item needs those of its finished upstream maps."""
 
     def load(self, tx: Transaction, shards: Collection[int]) -> None:
         """Load the open maps of these shards. All of them are pending, because they may be able to advance."""

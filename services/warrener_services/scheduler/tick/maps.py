@@ -14,6 +14,8 @@ from warrener.scheduling.joins import EdgeCondition
 from warrener.workflows.planning.map_items import MapItem, parse_item_chunk
 from warrener_services.scheduler.state.maps import ActiveMaps
 
+_MAX_RECENT_ROWS = 10_000
+
 
 class TickMaps:
     """A tick's changes to maps, and the work on their items that the propagate phase still has to do."""
@@ -48,7 +50,11 @@ class TickMaps:
 
     def get_row(self, ref: TaskRef) -> MapTaskRow | None:
         """Return the row with a map's item counts, including this tick's changes, or None if the task has no items."""
-        row = active.row if (active := self._active.get(ref)) else self.get_changed(ref)
+        row = (
+            active.row
+            if (active := self._active.get(ref))
+            else self.get_changed(ref) or self._active.recent_rows.get(ref)
+        )
         if row is None and ref not in self._loaded:
             self._loaded[ref] = self._tx.maps.load([ref]).get(ref)
         return row if (row := row or self._loaded[ref]) is not None and row.size else None
@@ -67,3 +73,6 @@ class TickMaps:
 
     def finalize(self) -> None:
         self._changes.new, self._changes.updated = list(self.new.values()), list(self.changed.values())
+        if len(self._active.recent_rows) > _MAX_RECENT_ROWS:
+            self._active.recent_rows.clear()
+        self._active.recent_rows |= self.changed | self.new

@@ -66,7 +66,8 @@ class TickThrottles:
 
     def update_limits(self, run: RunRow) -> None:
         """Apply a run's changed limits, and let it start more tasks if they now allow that."""
-        self.get(run.id).limits = run.group_limits
+        throttle = self.get(run.id)
+        throttle.limits, throttle.may_hold_tasks = run.group_limits, True
         self.freed_runs.add(run.id)
 
     def recount(self, run: RunId) -> None:
