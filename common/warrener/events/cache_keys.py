@@ -18,7 +18,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
 from warrener.workflows.planning.job_templates import describe_commands
-from warrener.workflows.planning.unresolved_spec import TaskResults, build_context
+from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
@@ -79,9 +79,17 @@ class CacheKey(NamedTuple):
     parts: dict[str, str]
 
 
-def without_defer_token(unresolved_spec: Mapping[str, Any]) -> dict[str, Json]:
-    """Return the spec of a cached task in the form that is rendered for its key, which that token must not affect."""
-    return {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
+def render_cached_spec(
+    unresolved_spec: Mapping[str, Any], results: TaskResults, eval_budget: TemplateCostBudget
+) -> dict[str, Json]:
+    """Render the spec of a cached task without its `defer` token, which must not affect the key.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
+    """
+    without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
+    body: dict[str, Json] = json.loads(resolve_spec_once(without_token, results, eval_budget=eval_budget))
+    return body
 
 
 def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, Json]) -> bool:
@@ -117,7 +125,7 @@ def compute_cache_key(
 
     Args:
         unresolved_spec: The task's unresolved spec.
-        body: The rendered result of `without_defer_token`.
+        body: The task's spec from `render_cached_spec`.
         results: The upstream results that its templates refer to.
         root: The top-level run.
         callers: The name, sub-workflow and map item of each task that encloses this one, innermost first.

@@ -39,7 +39,7 @@ from warrener.events.cache_keys import (
     compute_cache_key,
     compute_task_id,
     needs_input_digests,
-    without_defer_token,
+    render_cached_spec,
 )
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
 from warrener.files.manifest import matches_glob
@@ -76,7 +76,6 @@ from warrener.workflows.planning.unresolved_spec import (
     build_item_spec,
     evaluate_switch,
     evaluate_when,
-    resolve_spec,
 )
 from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.sources import may_create_any_file
@@ -824,7 +823,7 @@ def _render(
     # An item always gets the result of the item that it follows, even if no template uses it.
     text = json.dumps([spec["template"], spec.get("data", {}).get("cache")]) if pending else ""
     used = (item for need, item in pending.items() if need in spec["task_numbers"] or _mentions_task(text, need))
-    return next(used, None) or resolve_spec(without_defer_token(spec), results, eval_budget=TemplateCostBudget())
+    return next(used, None) or render_cached_spec(spec, results, TemplateCostBudget())
 
 
 def _mentions_task(text: str, name: str) -> bool:

@@ -14,14 +14,16 @@ that the scheduler dispatched.
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from pydantic import ValidationError
 
+from warrener.core.caches import TextCache
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import (
     JsonPath,
@@ -47,6 +49,8 @@ TaskResults = Mapping[str, Mapping[str, Json]]
 """The results of tasks by name. Each has a `state`, and an `output` if the task succeeded."""
 _MAP_ONLY_FIELDS = ("for_each", "when", "data")
 _EMPTY: Mapping[str, Json] = {}
+_ENTRY_OVERHEAD_CHARS = 500
+_resolved_specs = TextCache[tuple[str, int]](40_000_000)
 
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
@@ -216,6 +220,37 @@ def resolve_spec(
         )
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{task}', {'; '.join(messages)}")
     return body | {"resources": dict(granted)} if granted else body
+
+
+def resolve_spec_once(
+    unresolved_spec: Mapping[str, Json], results: TaskResults, *, attempt: int = 1,
+    param_overrides: Mapping[str, Json] = _EMPTY, granted: Mapping[str, Json] | None = None,
+    eval_budget: TemplateCostBudget,
+) -> str:  # fmt: skip
+    """Return the result of `resolve_spec` as JSON, and raise its errors.
+
+    Recent results are kept by a digest of everything that goes into them. A task's cache lookup, its dispatch, and the
+    same task in a dry run or a later run therefore share one rendering. Each of them is charged its cost.
+    """
+    source = dump_json([*map(unresolved_spec.get, ("kind", "template", "target_settings"))])
+    context = {"defer_token": "", **build_context(unresolved_spec, results if "tasks" in source else _EMPTY)}
+    key = hashlib.sha256((source + dump_json([context, attempt, param_overrides, granted])).encode()).hexdigest()
+    if (known := _resolved_specs.get(key)) is not None:
+        eval_budget.add_cost(known[1])
+        return known[0]
+    before = eval_budget.cost
+    text = dump_json(
+        resolve_spec(
+            unresolved_spec,
+            results,
+            attempt=attempt,
+            param_overrides=param_overrides,
+            granted=granted,
+            eval_budget=eval_budget,
+        )
+    )
+    _resolved_specs.put(key, (text, eval_budget.cost - before), min_chars=len(text) + _ENTRY_OVERHEAD_CHARS)
+    return text
 
 
 def reads_resources(row: TaskRow) -> bool:

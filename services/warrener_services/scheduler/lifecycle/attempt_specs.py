@@ -40,19 +40,16 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.plan import get_spec_size_error
 from warrener.workflows.planning.target_settings import reduce_resources
 from warrener.workflows.planning.unresolved_spec import (
-    TaskResults,
     apply_memory_growth,
     get_memory_bytes,
     parse_unresolved_spec,
     reads_resources,
     replace_memory,
-    resolve_spec,
+    resolve_spec_once,
 )
 from warrener_services.scheduler.tick.tick import Tick
 
 _LOCAL_JOB_QUEUE = get_job_queue(None)
-_MAX_RENDERED_SPECS, _MAX_RENDERED_CHARS = 10_000, 8_000
-"""The number and the size of the specs that `render_once` keeps. Any others are rendered each time."""
 
 
 def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Json] | None = None) -> str:
@@ -67,40 +64,13 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Js
     results = tick.get_upstream_results(row.run, unresolved_spec)
     retry = row.policy.retries
     overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
-    return render_once(tick, row, unresolved_spec, results, attempt=attempt, param_overrides=overrides, granted=granted)
-
-
-def render_once(
-    tick: Tick,
-    row: TaskRow,
-    unresolved_spec: Mapping[str, Json],
-    results: TaskResults,
-    *,
-    attempt: int = 1,
-    param_overrides: Mapping[str, Json] | None = None,
-    granted: Mapping[str, Json] | None = None,
-) -> str:
-    """Return the result of `resolve_spec` as JSON. A cache lookup and the dispatch after it share one rendering.
-
-    Raises:
-        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
-    """
-    rendered, token = tick.state.runs.rendered_specs, unresolved_spec["known"].get("defer_token", "")
-    source = row.spec, repr((row.wait_state.awaited, token, results, attempt, param_overrides or {}, granted))
-    if (known := rendered.get(row.ref)) is not None and known[0] == source:
-        return known[1]
-    body = resolve_spec(
-        unresolved_spec,
-        results,
-        attempt=attempt,
-        eval_budget=tick.cost.new_evaluation_budget(),
-        param_overrides=param_overrides or {},
-        granted=granted,
+    budget = tick.cost.new_evaluation_budget()
+    return _check_size(
+        row,
+        resolve_spec_once(
+            unresolved_spec, results, attempt=attempt, param_overrides=overrides, granted=granted, eval_budget=budget
+        ),
     )
-    spec = serialize_spec(row, body)
-    if len(rendered) < _MAX_RENDERED_SPECS and sum(map(len, (*source, spec))) <= _MAX_RENDERED_CHARS:
-        rendered[row.ref] = source, spec
-    return spec
 
 
 def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
@@ -109,7 +79,11 @@ def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
     Raises:
         TaskFailedError: If the spec is too large for a dispatch message.
     """
-    spec = dump_json(body)
+    return _check_size(row, dump_json(body))
+
+
+def _check_size(row: TaskRow, spec: str) -> str:
+    """Return the JSON of a rendered spec. Raise `TaskFailedError` if it is too large for a dispatch message."""
     if refusal := get_spec_size_error(spec):
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', after rendering its templates: {refusal}")
     return spec

@@ -26,13 +26,13 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key_change, without_defer_token
+from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
 from warrener.events.result_cache import CHANGED_OUTPUTS_REASON
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import hides_shared_files
 from warrener.workflows.planning.default_cache import is_incoming_stage
-from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec, resolve_spec
+from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
 from warrener.workflows.spec.data_fields import find_attempt_variable
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
@@ -161,11 +161,7 @@ def _build_hit(earlier: TaskRow) -> CacheHit:
 def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:
     if not (spec := parse_unresolved_spec(row)):
         return row.parse_spec()
-    return resolve_spec(
-        without_defer_token(spec),
-        tick.get_upstream_results(row.run, spec),
-        eval_budget=tick.cost.new_evaluation_budget(),
-    )
+    return render_cached_spec(spec, tick.get_upstream_results(row.run, spec), tick.cost.new_evaluation_budget())
 
 
 def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | None = None) -> CacheKey:

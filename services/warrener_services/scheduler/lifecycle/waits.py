@@ -21,7 +21,7 @@ from warrener.events.cache_keys import (
     CacheKey,
     compute_cache_key,
     needs_input_digests,
-    without_defer_token,
+    render_cached_spec,
 )
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.events.wait_conditions import Condition, dump_conditions
@@ -31,7 +31,6 @@ from warrener.workflows.planning.unresolved_spec import (
     build_context,
 )
 from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
-from warrener_services.scheduler.lifecycle.attempt_specs import render_once
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -190,7 +189,7 @@ def compute_task_key(
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     results, state = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state
-    body = json.loads(render_once(tick, row, without_defer_token(unresolved_spec), results))
+    body = render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget())
     if state.input_digest is None and needs_input_digests(unresolved_spec, body):
         return body, None
     return body, compute_cache_key(

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, S
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.ids import RunId
 from warrener.core.site_location import SiteLocation
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
@@ -160,8 +160,6 @@ class UnfinishedRuns:
     """The results so far of submissions that span several ticks, keyed by message body."""
     item_needs: dict[RunId, dict[int, Sequence[Sequence[int]]]] = field(default_factory=dict)
     """The `MapItem.needs` that have been loaded, by task number. A new list of items gets new numbers."""
-    rendered_specs: dict[TaskRef, tuple[tuple[str, str], str]] = field(default_factory=dict)
-    """The latest rendered spec of some unfinished tasks, after the texts of its templates and of their values."""
     dependency_graphs: dict[RunId, DependencyGraph] = field(default_factory=dict)
     continued_tasks: dict[RunId, tuple[RunId, dict[str, int]]] = field(default_factory=dict)
     """For each linked run, the run that it continues, and the numbers of that run's tasks by name."""

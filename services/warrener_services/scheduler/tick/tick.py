@@ -184,7 +184,6 @@ class Tick:
             if row.policy.uses_events and (row.parent is None or row.wait_state.has_waited or row.fault):
                 self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
-            self.state.runs.rendered_specs.pop(row.ref, None)
         if new_state not in IN_FLIGHT_STATES:
             self.state.attempts.end(row.ref)
         self.state.track(row)
