@@ -494,7 +494,11 @@ class _WaitExplainer:
             for edge in self._client.list_dependencies(run.id):
                 self.needs[edge.task].append(edge.needs)
             self._has_needs = True
-        blocked: dict[str, TaskView | None] = {task.name: task for task in run.tasks if _is_blocked(task)}
+        # Like the items of a map, the queued calls of a function need no explanation while one of them is running.
+        calls = [(task, get_function_name(task.name)) for task in run.tasks if task.is_call]
+        active = {function for task, function in calls if task.state is TaskState.RUNNING}
+        queued = {task.n for task, function in calls if task.state is TaskState.READY and function in active}
+        blocked: dict[str, TaskView | None] = {t.name: t for t in run.tasks if t.n not in queued and _is_blocked(t)}
         if run.state == RunState.ACCEPTED or run.paused_at is not None or run.resume_pending:
             blocked = {"": None}
         previous, self._waits = self._waits, {name: _identify_wait(task) for name, task in blocked.items()}
