@@ -250,14 +250,15 @@ class RunFiles:
 
     async def _list_upload(self, digest: str) -> list[Entry]:
         for _ in range(2):  # A damaged manifest is deleted when it is read.
-            await self.fetch([Entry(f"the manifest {digest[:12]}", "file", digest=digest, store=UPLOAD_STORE)])
+            if (self._project, digest) not in self._site.manifests:
+                await self.fetch([Entry(f"the manifest {digest[:12]}", "file", digest=digest, store=UPLOAD_STORE)])
             if (manifest := (await self.load_manifests([digest])).get(digest)) is not None:
                 return [entry._replace(store=UPLOAD_STORE) for entry in manifest]
         raise OSError(f"the manifest {digest[:12]} keeps disappearing from the store")
 
     async def _place(self, files: Sequence[Entry], directory: Path) -> None:
         for _ in range(3):
-            if not (files := await run_in_thread(place_files, files, directory, self.local)):
+            if not files or not (files := await run_in_thread(place_files, files, directory, self.local)):
                 return
             await self.fetch(files)
         raise OSError(f"{files[0].path} keeps disappearing from the store")

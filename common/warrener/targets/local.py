@@ -240,6 +240,7 @@ START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 45.0
 """A runner that has not stopped its job after this long is killed. It is hung, or the job has suspended it."""
 _RETRY_DELAY_S = 1.0
+_ATTEMPT_PREFIXES = tuple(map(os.fsdecode, ATTEMPT_VARIABLES))
 _ExitTask = asyncio.Task[JobFinished | JobLost | JobStatusUnknown]
 
 log = structlog.get_logger(__name__)
@@ -436,7 +437,7 @@ class LocalTarget:
         """Return the pool whose server has the job's libraries, or else the one that executes commands."""
         if job.preload is None:
             return self._runner_pool
-        env = {name: value for name, value in job.env.items() if not os.fsencode(name).startswith(ATTEMPT_VARIABLES)}
+        env = {name: value for name, value in job.env.items() if not name.startswith(_ATTEMPT_PREFIXES)}
         env["SHLVL"] = env.get("SHLVL", "").lstrip("0") or "1"  # Otherwise bash would run ~/.bashrc for the socket.
         env["WARRENER_PRELOAD"] = json.dumps([str(FORK_SERVER_SCRIPT), str(self._attempts), job.preload])
         pools, key = self._preloaded_pools, (*job.argv, frozenset(env.items()))

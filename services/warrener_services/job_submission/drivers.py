@@ -136,18 +136,10 @@ class DriverProcesses:
         self._idle: dict[TaskRef, _Process] = {}
         """The one that has been idle for longest comes first."""
         self._active: dict[AttemptRef, _Process] = {}
-        self._turns: set[AttemptRef] = set()
         self._removals: set[asyncio.Task[None]] = set()
-
-    def forget_turn(self, ref: AttemptRef) -> bool:
-        """Return whether an ended attempt was a turn. Its only files are those of a process, which are removed here."""
-        is_turn = ref in self._turns
-        self._turns.discard(ref)
-        return is_turn
 
     async def execute(self, assignment: AssignedAttempt, page: HistoryPage) -> dict[str, Json]:
         """Execute one turn, and return its `TurnReport`."""
-        self._turns.add(assignment.ref)
         process = self._idle.pop(assignment.ref.task, None) or _Process()
         if process.idle_timer is not None:
             process.idle_timer.cancel()

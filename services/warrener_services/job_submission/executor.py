@@ -141,8 +141,8 @@ class JobExecutor:
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._lost: dict[AttemptRef, JobLost] = {}
         """The batch jobs that were lost while no worker monitored them."""
-        self._file_requests: set[AttemptRef] = set()
-        """The attempts that only work on files for other tasks, and so leave nothing to clean up."""
+        self._without_files: set[AttemptRef] = set()
+        """The attempts that leave nothing to clean up: file requests, and turns, whose process `drivers` removes."""
         self._has_recovered = False
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
@@ -160,10 +160,11 @@ class JobExecutor:
         if dispatch.is_confined and assignment.ref not in self._handles:
             self._check_confinement()
         if dispatch.history is not None:
+            self._without_files.add(assignment.ref)
             return await self.drivers.execute(assignment, dispatch.history)
         if FILES_FIELD not in dispatch.body:
             return await self._execute_job(assignment)
-        self._file_requests.add(assignment.ref)
+        self._without_files.add(assignment.ref)
         request, report = FilesRequest.model_validate(dispatch.body[FILES_FIELD]), partial(report_wait, assignment)
         if request.queries:
             return await self._files.answer(
@@ -217,7 +218,7 @@ class JobExecutor:
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
         if spec.function is not None and not self._is_traced(dispatch, spec):
-            job = replace(job, preload=await run_in_thread(self._functions.list_preloaded, dispatch, spec, job))
+            job = replace(job, preload=await self._functions.list_preloaded(dispatch, spec, job))
         if job.container is None:
             return job
         mounts = [*job.container.mounts, *mounts, *self._functions.list_mounts(dispatch, spec)]
@@ -346,7 +347,7 @@ class JobExecutor:
             raise TaskFailedError(FailureCause.REJECTED, problem)
         warnings += await self._files.collect(assignment, spec, partial(report_wait, assignment), used.written)
         if spec.function is not None:
-            warnings += await self._functions.check_used_files(assignment, spec, used)
+            warnings += await self._functions.check_used_files(assignment, spec, job, used)
         if assignment.progress is not last_progress:  # The last message of a transfer must not stay visible.
             assignment.progress = last_progress or AttemptProgressSample(None, "", 0.0)
         for warning in warnings:
@@ -434,13 +435,12 @@ class JobExecutor:
         return await self._files.examine(request, self._inherited_env.select(env))
 
     async def clean_up(self, ref: AttemptRef) -> None:
-        if not self.drivers.forget_turn(ref):
+        if ref in self._without_files:
+            self._without_files.remove(ref)
+        else:
             await self._remove_attempt(ref)
 
     async def _remove_attempt(self, ref: AttemptRef) -> None:
-        if ref in self._file_requests:
-            self._file_requests.remove(ref)
-            return
         self._redactors.pop(ref, None)
         # Inputs may have been staged even if the job never started.
         await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))

@@ -27,6 +27,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from cachetools import LRUCache
+
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.core.shell_and_paths import is_url
@@ -34,7 +36,7 @@ from warrener.files.base import MissingContentError, WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.manifest import Entry, FileView, Manifest, PathPatterns, is_inner_path
 from warrener.files.run_files import RunFiles
-from warrener.files.workspace import format_names
+from warrener.files.workspace import format_names, get_job_dir
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
@@ -64,6 +66,7 @@ class FunctionJobs:
 
     def __init__(self, job_files: JobFiles, remote_python: str = "python3") -> None:
         self._files, self._site, self._remote_python = job_files, job_files.stores.site, remote_python
+        self._preloaded = LRUCache[tuple[str | None, str], tuple[str, ...]](256)
         self.has_workers = True
         """See `warrener.sdk.driver.Driver`."""
 
@@ -112,13 +115,16 @@ class FunctionJobs:
         argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(code["sdk"]))
         return spec.model_copy(update={"argv": argv, "env": env})
 
-    def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
-        """Return the `preload` of a job with installed code, or None if it needs a new interpreter. This blocks."""
+    async def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
+        """Return the `preload` of a job with installed code, or None if it needs a new interpreter."""
         is_special = job.secrets or job.container or job.before or job.after or spec.setup or spec.modules
         has_relative_path = any(path[:1] != "/" for path in job.env.get("PYTHONPATH", "/").split(":"))
         if spec.function is None or not self._files.host.is_local or is_special or has_relative_path:
             return None
-        return list_preloaded_modules(self.get_code_dirs(dispatch, spec)["code"], spec.function)
+        if (modules := self._preloaded.get(key := (spec.code, spec.function))) is None:
+            code_dir = self.get_code_dirs(dispatch, spec)["code"]
+            modules = self._preloaded[key] = await run_in_thread(list_preloaded_modules, code_dir, spec.function)
+        return modules
 
     def list_mounts(self, dispatch: Dispatch, spec: JobSpec) -> list[ContainerMount]:
         """Return the mounts for the paths that `build_command` gives to a job. A command needs none."""
@@ -146,7 +152,7 @@ class FunctionJobs:
             MissingContentError: If a value that has to be read here is in no store.
             TaskFailedError: If anything else cannot be provided.
         """
-        files, code_dirs = self._files.open(dispatch, report_wait), self.get_code_dirs(dispatch, spec)
+        files = self._files.open(dispatch, report_wait)
         with translate_os_errors("cannot stage the function's code and arguments"):
             if spec.code is not None:
                 await files.install_functions(spec.code)
@@ -154,16 +160,18 @@ class FunctionJobs:
                 values = await self._list_values(dispatch, spec, files, report_wait)
             except (SerializationError, InvalidRequestError) as error:
                 raise TaskFailedError(FailureCause.REJECTED, f"cannot get the function's arguments: {error}") from error
-            reader = SourceReader(self._files.access, files.local.digests)
-            code = [] if self._files.host.is_local else await run_in_thread(_list_code, reader, code_dirs)
-        return [Entry(VALUES_DIR, "directory", 0o755), *values, *code]
+            if not self._files.host.is_local:
+                reader = SourceReader(self._files.access, files.local.digests)
+                values += await run_in_thread(_list_code, reader, self.get_code_dirs(dispatch, spec))
+        return [Entry(VALUES_DIR, "directory", 0o755), *values]
 
     async def _list_values(
         self, dispatch: Dispatch, spec: JobSpec, files: RunFiles, report_wait: WaitReporter
     ) -> list[Entry]:
         """Return the files of the stored values in a job's arguments, and of those to which they refer in turn."""
-        references = [*iter_references([*spec.kwargs.values()])]
-        upstream = await files.load(dispatch.layers) if references else FileView()
+        if not (references := [*iter_references([*spec.kwargs.values()])]):
+            return []
+        upstream = await files.load(dispatch.layers)
         constants = ValueStore(self.get_code_dirs(dispatch, spec)["code"] / VALUES_DIR)
         found = {
             get_digest(reference): [await self._download(dispatch, reference, files.local, report_wait)]
@@ -206,14 +214,17 @@ class FunctionJobs:
                 raise TaskFailedError(FailureCause.REJECTED, message) from None
         return entry._replace(size_bytes=(await run_in_thread(store.get_path(digest).stat)).st_size)
 
-    async def check_used_files(self, assignment: AssignedAttempt, spec: JobSpec, used: UsedFiles) -> list[str]:
+    async def check_used_files(
+        self, assignment: AssignedAttempt, spec: JobSpec, job: Job, used: UsedFiles
+    ) -> list[str]:
         """Record what a finished function has used besides its inputs, and return warnings for the user.
 
         Raises:
             TaskFailedError: If it has not got a file that plain Python would have given it.
         """
         dispatch, warnings = assignment.dispatch, list[str]()
-        project_dir = await run_in_thread(self._files.get_project_dir, spec)
+        is_private = job.directory == get_job_dir(self._files.host.site, dispatch.ref, spec.inputs)
+        project_dir = None if is_private else job.directory
         if lacks_project := _lacks_project(spec, project_dir):
             warnings.append(PRIVATE_DIRECTORY_WARNING)
         if used.read and dispatch.is_cached:

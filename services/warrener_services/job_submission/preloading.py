@@ -14,7 +14,6 @@ import ast
 import pickletools
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import lru_cache
 from itertools import chain, takewhile
 from pathlib import Path
 
@@ -32,7 +31,6 @@ _MAX_FILE_BYTES = 4 * 1024 * 1024
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
-@lru_cache(maxsize=256)  # The name of a code directory is the digest of its content.
 def list_preloaded_modules(code_dir: Path, function: str) -> tuple[str, ...]:
     """Return the modules to import ahead of the function `module:qualname`, in order. This blocks on disk I/O."""
     module, _, name = function.partition(":")
