@@ -35,6 +35,7 @@ _SYS_IOPRIO_GET = {"x86_64": 252, "aarch64": 31, "ppc64le": 274}.get(os.uname().
 _PAGE_BYTES, _TICKS_PER_S = os.sysconf("SC_PAGE_SIZE"), os.sysconf("SC_CLK_TCK")
 _SHARED_MEMORY_PATHS = (b"/dev/zero", b"/dev/shm/", b"/SYSV", b"/memfd:")
 _HAS_CHILDREN_FILES = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+_argument_addresses: list[int] = []
 _UNAVAILABLE = (FileNotFoundError, ProcessLookupError, PermissionError)
 """The errors for a process that has exited or belongs to another user."""
 
@@ -352,7 +353,9 @@ def read_process_context() -> list[object]:
 def set_process_title(title: bytes) -> None:
     """Replace the process name and the command line that `ps` shows."""
     _LIBC.prctl(_PR_SET_NAME, title.partition(b" ")[0], 0, 0, 0)
-    start, end = map(int, _read("/proc/self/stat").rpartition(b")")[2].split()[45:47])
+    if not _argument_addresses:
+        _argument_addresses.extend(map(int, _read("/proc/self/stat").rpartition(b")")[2].split()[45:47]))
+    start, end = _argument_addresses
     if start < end:  # Some sandboxes do not reveal the addresses.
         ctypes.memmove(start, title[: end - start - 1].ljust(end - start, b"\0"), end - start)
 

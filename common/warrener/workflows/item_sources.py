@@ -23,7 +23,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer
 from warrener.transfers.base import ObjectStoreTransfer
-from warrener.workflows.job_inputs import match_source_paths, suggest_path
+from warrener.workflows.job_inputs import SourceReader, match_source_paths, suggest_path
 from warrener.workflows.planning.item_builder import build_items, finish, iter_input_paths
 from warrener.workflows.planning.item_paths import ItemPath
 from warrener.workflows.planning.map_items import (
@@ -231,8 +231,9 @@ def list_glob_items(
     if (base := _get_source_directory(spec, access, is_optional=bool(places or spec.code))) is not None:
         fixed = pattern.partition("*")[0].rpartition("/")[0]
         access.resolve(base / fixed)  # Do not reveal whether a forbidden file exists.
+        reader = SourceReader(access, None)
         for path in match_source_paths(base, pattern):
-            access.resolve(base / path)
+            reader.resolve(path if path[0] == "/" else f"{base}/{path}")
             sources.append(path)
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
         hint = suggest_path(base, fixed) if fixed and not sources else ""

@@ -647,10 +647,10 @@ def match_source_paths(directory: Path, pattern: str) -> list[str]:
     paths = ["/" if pattern.startswith("/") else ""]
     for part in filter(None, pattern.split("/")):
         paths = [
-            os.path.join(prefix, name)
-            for prefix in paths
+            path
+            for prefix in (os.path.join(parent, "") for parent in paths)
             for name in (_list_directory(directory / prefix) if "*" in part else [part])
-            if matches_glob(part, name) and os.path.exists(os.path.join(directory, prefix, name))
+            if matches_glob(part, name) and os.path.exists(_join(directory, path := prefix + name))
         ]
     return paths
 

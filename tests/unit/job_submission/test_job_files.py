@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -16,10 +19,13 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.messages.files import FilesRequest, Layer, MergeRequest
+from warrener.messages.files import FilesRequest, InputQuery, Layer, MergeRequest
+from warrener.targets import programs
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows import job_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission import job_files
 from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.local_host import LocalJobHost
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
@@ -42,6 +48,11 @@ class Jobs:
         host = LocalJobHost(self._site, access)
         self._files = JobFiles(host, SiteFiles(self._site), access, UrlInputFetcher(self._site))
         self.stdout = ""
+
+    async def ask(self, bodies: Sequence[dict[str, Any]]) -> list[Any]:
+        """Return the answers to one batch of queries."""
+        queries = [InputQuery(n=0, job={"directory": str(self.project), **body}) for body in bodies]
+        return await self._files.answer(Dispatch.model_construct(), queries, {"PATH": f"{self.project}/bin"}, print)
 
     async def run(self, script: str, layers: Sequence[Layer] = (), n: int = 0, **fields: Any) -> list[Layer]:
         """Run a job, and return the layer with its outputs, if it has any."""
@@ -144,3 +155,40 @@ async def test_undeclared_change_of_a_published_output_fails(jobs: Jobs) -> None
     await jobs.run("echo b >> g", layers, published=["f"])
     with pytest.raises(TaskFailedError, match="the job changed f, but `publish`"):
         await jobs.run("echo b >> f", layers, published=["f"])
+
+
+async def test_batch_gives_the_answers_of_single_queries_and_examines_shared_files_once(tmp_path, monkeypatch) -> None:
+    for limit in ("_MAX_SELECTION_S", "_MAX_BATCH_S"):
+        monkeypatch.setattr(job_files, limit, float("inf"))
+    jobs = Jobs(tmp_path)
+    bash("echo 'cat $FILE' > run.sh", jobs.project)
+    files = ["notes", "data/a.txt"] * 5
+    bodies = [{"shell": f"sh run.sh sample{n}", "env": {"FILE": name}} for n, name in enumerate(files)]
+    bodies[1:1] = [{"shell": "true", "inputs": ["absent"]}, {"shell": 1}, {"shell": "true", "code": "../x"}]
+    singles = [answer for body in bodies for answer in await jobs.ask([body])]
+    with (
+        patch.object(job_files, "run_in_thread", wraps=job_files.run_in_thread) as threads,
+        patch.object(job_inputs, "list_script_words", wraps=job_inputs.list_script_words) as scans,
+        patch.object(jobs._files.host, "hash_programs", wraps=jobs._files.host.hash_programs) as searches,
+    ):
+        assert await jobs.ask(bodies) == singles
+    assert ["problem" in answer for answer in singles[:5]] == [False, True, True, True, False]
+    assert (threads.call_count, scans.call_count, searches.call_count) == (1, 2, 1)
+
+
+async def test_remembered_program_is_hashed_again_after_a_change(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(programs, "is_settled", lambda _: True)
+    jobs, digests = Jobs(tmp_path), []
+    for text in "aba":
+        bash(f"mkdir -p bin; echo {text} > new; chmod +x new; touch -d @1 new; mv -b new bin/tool", jobs.project)
+        digests += [answer["digest"] for answer in await jobs.ask([{"shell": "tool"}])]
+    assert digests[0] == digests[2] != digests[1]
+
+
+def test_source_reader_resolves_paths_as_the_system_does(tmp_path: Path) -> None:
+    bash("mkdir -p d/d; touch f d/f; ln -s d/d link; ln -s ../f d/link; ln -s bad bad; ln -s no d/bad", tmp_path)
+    reader = job_inputs.SourceReader(LocalAccess(trusts_workflows=True), None)
+    paths = ["/".join((str(tmp_path), *parts)) for parts in product(["d", "f", "link", "bad", ".", "..", ""], repeat=3)]
+    found = {path: (one[0], one[1].st_ino) for path in paths if (one := reader.find(path))}
+    existing = filter(os.path.exists, paths)
+    assert found == {path: (os.path.realpath(path), Path(path).stat().st_ino) for path in existing}
