@@ -44,8 +44,14 @@ class ResponseModel(BaseModel):
 class RequestModel(BaseModel):
     """The base class of request bodies. Instances are immutable, and an unknown field is an error."""
 
-    # The build is not deferred, because FastAPI warns about incomplete models.
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
+
+    @classmethod
+    def prepare_for_routes(cls) -> None:
+        """Clear the option `defer_build` in all present and future subclasses, because FastAPI warns about it."""
+        cls.model_config["defer_build"] = False
+        for subclass in cls.__subclasses__():
+            subclass.prepare_for_routes()
 
 
 _authenticated_user: ContextVar[str | None] = ContextVar("authenticated_user", default=None)

@@ -13,8 +13,11 @@ from importlib import import_module
 
 from fastapi import APIRouter
 
+from warrener.api.base import RequestModel
 from warrener.api.kinds import KINDS
 from warrener.api.links import API_PREFIX
+
+RequestModel.prepare_for_routes()
 
 _KIND_PREFIX = "kind:"
 
