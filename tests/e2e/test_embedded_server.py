@@ -259,7 +259,9 @@ def test_server_stays_for_later_commands_until_one_differs(project: Path, monkey
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("event", ["down", "up", "other host", "moved", "updated", "timeout", "CI", "SLURM_JOB_ID"])
+@pytest.mark.parametrize(
+    "event", ["down", "up", "other host", "no socket", "moved", "updated", "timeout", "CI", "SLURM_JOB_ID"]
+)
 def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, event: str) -> None:
     monkeypatch.delenv(IDLE)
     monkeypatch.delenv("CI", raising=False)
@@ -279,6 +281,9 @@ def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
             monkeypatch.setattr("socket.gethostname", lambda: "login2")
             with hold_start_lock(state):
                 assert connect_to_server(state) is None
+        case "no socket":
+            shutil.rmtree(json.loads((state / "server.lock").read_text())["socket_dir"])
+            terminal.check_output("runs")
         case "moved":
             state.rename(project / "moved")
         case "updated":

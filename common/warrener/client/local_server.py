@@ -342,8 +342,8 @@ class LocalServerSession:
                     is_stale = found[0].fingerprint != self._compute_fingerprint(state)
                     if is_stale and states.stop_server(*found, self._get_stop_condition()):
                         found, may_start = states.connect_to_server(state), True
-                elif not self._read_only:  # `warrener ui` is showing the state of a stopped `warrener up`.
-                    found = None
+                elif not (self._read_only or states.is_project_state(state)):
+                    found = None  # `warrener ui` is showing the state of a stopped `warrener up`.
             if found is None and may_start:
                 record, connection, process = self._start(state)
                 found = record, connection

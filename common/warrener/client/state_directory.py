@@ -123,7 +123,7 @@ class ServerClaim:
             return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ESTALE)
 
     def is_wanted_elsewhere(self, state: Path) -> bool:
-        """Return whether a command on another host is waiting for this server to stop."""
+        """Return whether a command that cannot reach the control socket is waiting for this server to stop."""
         try:  # Opening a file makes an NFS client ask its server.
             return (state / START_LOCK).read_bytes() == os.fsencode(self.record.socket_dir)
         except OSError:
@@ -313,7 +313,7 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
         with explain_os_errors(state):
             is_locked, record, age_s = _inspect_lock(state)
         if record and record.host != socket.gethostname() and (is_locked or age_s < _STALE_AFTER_S):
-            if record.mode == "embedded" and _ask_other_host_to_stop(state, record):
+            if record.mode == "embedded" and _stop_unreachable_server(state, record):
                 deadline_s = time.monotonic() + _DYING_TIMEOUT_S
                 continue
             hint = "" if is_locked else f". If it was killed, try again in {_STALE_AFTER_S - age_s + 1:.0f} s"
@@ -327,6 +327,9 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
             if record:
                 return record, connect_to_control_socket(record)
         if time.monotonic() > deadline_s:
+            if record and record.mode == "embedded" and _stop_unreachable_server(state, record):
+                deadline_s = time.monotonic() + _DYING_TIMEOUT_S
+                continue
             raise GatewayUnavailableError(
                 f"{state} is in use by {record.description if record else 'another server'}, but its socket cannot be "
                 "reached; run this command in the same container or batch job, or stop that process"
@@ -334,8 +337,8 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
         time.sleep(_DYING_POLL_S)
 
 
-def _ask_other_host_to_stop(state: Path, record: ServerRecord) -> bool:
-    """Ask a server on another host to stop if it is unused, and return whether it has."""
+def _stop_unreachable_server(state: Path, record: ServerRecord) -> bool:
+    """Ask a server on another host or in another container to stop if it is unused, and return whether it has."""
     deadline_s = time.monotonic() + _OTHER_HOST_TIMEOUT_S
     with explain_os_errors(state), os.fdopen(_open_lock(state / START_LOCK), "wb", buffering=0) as request:
         try:

@@ -135,7 +135,7 @@ class WorkerFailoverCoordinator:
         return _FailoverReportSpool(directory, self)
 
     @asynccontextmanager
-    async def hold_active_role(self, on_lost: Callable[[], None] = lambda: None) -> AsyncIterator[None]:
+    async def hold_active_role(self, on_lost: Callable[[], object] = lambda: None) -> AsyncIterator[None]:
         """Wait as a standby until the active role is free, and then hold it until the context exits.
 
         Raises:
@@ -190,7 +190,7 @@ class WorkerFailoverCoordinator:
         except OSError:
             return True
 
-    async def _renew_periodically(self, on_lost: Callable[[], None]) -> None:
+    async def _renew_periodically(self, on_lost: Callable[[], object]) -> None:
         while True:
             try:
                 await self._renew()

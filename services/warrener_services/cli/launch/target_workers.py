@@ -226,6 +226,7 @@ class TargetWorkers:
                 values["slots"] = max(values["slots"], old.get("slots", 1))
                 values["worker"] = old.get("worker", values["worker"])  # The project may have been moved.
             self._write(name, values)
+            self._unregistered.pop(name, None)
             if name in self._running and old != values:  # The jobs keep running meanwhile.
                 self._running[name].task.cancel()
                 await asyncio.wait([self._running[name].task])
