@@ -58,7 +58,7 @@ def _measure(directory: Path, executor: str, jobs: int) -> float:
     done = subprocess.run(
         [_SNAKEMAKE, *options, "--scheduler=greedy", "--config", f"size={jobs}"],
         cwd=directory,
-        env=env | {"HOME": str(directory.parent)},
+        env=env | {"HOME": str(directory.parent), "WARRENER_IDLE_TIMEOUT": "0"},
         capture_output=True,
         text=True,
         check=False,

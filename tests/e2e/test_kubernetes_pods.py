@@ -36,6 +36,7 @@ class Project:
         env = {
             "PATH": "/usr/bin:/bin",
             "HOME": str(self.directory),
+            "WARRENER_IDLE_TIMEOUT": "0",
             "HOST_ONLY": "1",
             "WARRENER_LOAD_THROTTLE": "false",
             "WARRENER_SECRETS": str(self.directory / "secrets"),

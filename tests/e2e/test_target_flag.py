@@ -81,6 +81,7 @@ def project(slurm: SlurmServer) -> Iterator[Project]:
     config.write_text(f"Host HPC\n  HostName 127.0.0.1\n  Port {sshd.port}\n{config.read_text()}")
     subprocess.run(["chown", "-R", account.name, sshd.client], check=True)
     env = {"HOME": str(directory), "PATH": f"{account.python.parent}:/usr/bin:/bin", "WARRENER_SSH": str(sshd.client)}
+    env["WARRENER_IDLE_TIMEOUT"] = "0"
     project = Project(directory, remote, {**slurm.env, **env, "WARRENER_LOAD_THROTTLE": "false", "COLUMNS": "200"})
     try:
         yield project
