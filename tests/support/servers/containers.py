@@ -195,6 +195,7 @@ def prepare_home(home: Path, engine: str) -> dict[str, str]:
         shutil.chown(path, home.stat().st_uid, home.stat().st_gid)
     return {
         "HOME": str(home),
+        "WARRENER_IDLE_TIMEOUT": "0",
         "TMPDIR": f"{home}/tmp",
         "XDG_RUNTIME_DIR": f"{home}/run",
         "PATH": f"{TOOLS}/{engine}/bin:/usr/bin:/bin:/usr/sbin",
