@@ -224,7 +224,7 @@ class FunctionJobs:
         """
         dispatch, warnings = assignment.dispatch, list[str]()
         is_private = job.directory == get_job_dir(self._files.host.site, dispatch.ref, spec.inputs)
-        project_dir = None if is_private else job.directory
+        project_dir = None if is_private else Path(job.directory)
         if lacks_project := _lacks_project(spec, project_dir):
             warnings.append(PRIVATE_DIRECTORY_WARNING)
         if used.read and dispatch.is_cached:
