@@ -61,6 +61,8 @@ class Scale:
 def draw(n: int) -> tuple:
     was_used, numpy.used = hasattr(numpy, "used") or "USED" in os.environ, os.environ.setdefault("USED", "1")
     is_preloaded = not any(item is vars(pandas) for item in gc.get_objects())  # The parent has frozen its objects.
+    state = numpy.random.get_state()[1]  # A 32-bit seed would be its first word, and would repeat in a large map.
+    assert (state != numpy.random.RandomState(int(state[0])).get_state()[1]).any()
     return was_used, is_preloaded, random.random(), float(numpy.random.rand())
 
 @task

@@ -27,11 +27,11 @@ def separate_streams(task_name: str, variables: Iterable[object]) -> None:
     for generator in generators:
         seed = _derive_seed(generator.random(), task_name)
         if hasattr(generator, "bit_generator") and generator not in shared:
-            generator.bit_generator.state = type(generator.bit_generator)(seed).state
+            generator.bit_generator.state = type(generator.bit_generator)([*seed]).state
         else:
-            generator.seed(seed)
+            generator.seed([*seed] if hasattr(generator, "get_state") else seed)
     if (torch := sys.modules.get("torch")) is not None and hasattr(torch, "initial_seed"):
-        torch.manual_seed(_derive_seed(torch.initial_seed(), task_name))
+        torch.manual_seed(int.from_bytes(_derive_seed(torch.initial_seed(), task_name)[:4], "big"))
 
 
 def seed_workflow(run_id: str, *, is_imported: bool) -> None:
@@ -41,8 +41,9 @@ def seed_workflow(run_id: str, *, is_imported: bool) -> None:
     if (numpy := sys.modules.get("numpy")) is not None:
         generator = getattr(numpy.random, "get_bit_generator", object)()
         if not is_imported or getattr(generator, "seed_seq", True) is not None:  # It is None after `seed`.
-            numpy.random.seed(_derive_seed(0, run_id))
+            numpy.random.seed([*_derive_seed(0, run_id)])
 
 
-def _derive_seed(state: float, name: str) -> int:
-    return int.from_bytes(import_module("hashlib").sha256(f"{state!r} {name}".encode()).digest()[:4], "big")
+def _derive_seed(state: float, name: str) -> bytes:
+    """Return 128 bits. With 32, which is all that NumPy takes as an integer, tasks of a large map would share seeds."""
+    return bytes(import_module("hashlib").sha256(f"{state!r} {name}".encode()).digest()[:16])
