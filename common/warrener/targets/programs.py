@@ -28,12 +28,12 @@ def hash_programs(names: Sequence[str], path: str, setup: Sequence[str], digests
         names: Words without a slash.
         path: The search path with which the job starts. If it is empty, that of this process applies.
         setup: The command prefix that runs the target's `init` lines and loads its modules, if it has any.
-        digests: The remembered digests.
+        digests: The worker's remembered digests. A worker with another instance runs the setup again.
     """
     path, found = path or get_base_env(inherit_all=False)["PATH"], {}
     if setup:
         with lock(tuple(setup)):
-            path = _get_path_after(tuple(setup), path, time.monotonic() // _SETUP_INTERVAL_S)
+            path = _get_path_after(tuple(setup), path, time.monotonic() // _SETUP_INTERVAL_S, digests)
     for name in names:
         with suppress(OSError, ValueError):
             if (program := find_program(name, path)).startswith("/"):
@@ -61,7 +61,7 @@ def _hash_file(path: str, _signature: str, digests: DigestCache) -> str:
 
 
 @lru_cache(maxsize=32)
-def _get_path_after(setup: tuple[str, ...], path: str, _interval: float) -> str:
+def _get_path_after(setup: tuple[str, ...], path: str, _interval: float, _owner: DigestCache) -> str:
     """Return the search path that a setup leaves, or `path` if it fails, as it may on a cluster's login node."""
     with suppress(OSError, subprocess.SubprocessError):
         output = subprocess.check_output(  # noqa: S603 - only administrators write a setup

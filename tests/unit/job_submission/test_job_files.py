@@ -185,6 +185,15 @@ async def test_remembered_program_is_hashed_again_after_a_change(tmp_path, monke
     assert digests[0] == digests[2] != digests[1]
 
 
+async def test_new_worker_in_the_same_process_runs_the_setup_again(tmp_path: Path) -> None:
+    setup, digests = ["bash", "-c", '. "$0"; exec "$@"', str(tmp_path / "init")], []
+    for name in "aba":
+        bash(f"mkdir -p {name}; cd {name}; echo {name} > tool; chmod +x tool; echo PATH=$PWD > ../init", tmp_path)
+        host = LocalJobHost(SiteLayout("local", tmp_path / "site"), LocalAccess())
+        digests.append((await host.hash_programs(["tool"], "", setup))["tool"])
+    assert digests[0] == digests[2] != digests[1]
+
+
 def test_source_reader_resolves_paths_as_the_system_does(tmp_path: Path) -> None:
     bash("mkdir -p d/d; touch f d/f; ln -s d/d link; ln -s ../f d/link; ln -s bad bad; ln -s no d/bad", tmp_path)
     reader = job_inputs.SourceReader(LocalAccess(trusts_workflows=True), None)

@@ -90,6 +90,7 @@ class _TargetRpcHandler(StoreRpcHandler):
     def __init__(self, root: Path, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory) -> None:
         super().__init__(SiteLayout("remote", root))
         self._target, self._lease_dir = target, lease_dir
+        self._digests = DigestCache(self._site.digests_dir)
         self._removal_pool = ThreadPoolExecutor(2)
         self._scripts = {path: path.read_bytes() for path in _JOB_SCRIPTS}
 
@@ -182,11 +183,11 @@ class _TargetRpcHandler(StoreRpcHandler):
         return await asyncio.to_thread(self._create_reader(ref, None).read_progress)
 
     async def inspect(self, inputs: list[Any], roots: list[str] | None, host: str) -> Any:
-        reader = SourceReader(self._get_access(roots), DigestCache(self._site.digests_dir))
+        reader = SourceReader(self._get_access(roots), self._digests)
         return [entry[:-1] for entry in await self._run(reader.list_absolute, AbsoluteInputs(*inputs), host)]
 
     async def hash_programs(self, names: list[str], path: str, setup: list[str]) -> Any:
-        return await self._run(hash_programs, names, path, setup, DigestCache(self._site.digests_dir))
+        return await self._run(hash_programs, names, path, setup, self._digests)
 
     async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
         def match() -> list[str]:
