@@ -496,7 +496,7 @@ class _WaitExplainer:
             self._has_needs = True
         # Like the items of a map, the queued calls of a function need no explanation while one of them is running.
         calls = [(task, get_function_name(task.name)) for task in run.tasks if task.is_call]
-        active = {function for task, function in calls if task.state is TaskState.RUNNING}
+        active = {function for task, function in calls if task.state in (TaskState.DISPATCHED, TaskState.RUNNING)}
         queued = {task.n for task, function in calls if task.state is TaskState.READY and function in active}
         blocked: dict[str, TaskView | None] = {t.name: t for t in run.tasks if t.n not in queued and _is_blocked(t)}
         if run.state == RunState.ACCEPTED or run.paused_at is not None or run.resume_pending:
