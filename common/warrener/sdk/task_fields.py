@@ -71,6 +71,8 @@ def as_list(value: Any) -> list[Any]:
 
 def to_json(value: Any) -> Any:
     """Return the value of an option as JSON. Durations become seconds, and entries that are None are left out."""
+    if value is None:
+        return None
     if isinstance(value, timedelta):
         return int(seconds) if (seconds := value.total_seconds()).is_integer() else seconds
     if isinstance(value, Mapping):
@@ -250,7 +252,7 @@ class FieldBuilder:
         return script
 
     def _get_option(self, name: str) -> Any:
-        return replace_futures(self._options.get(name), self._resolve)
+        return replace_futures(self._options[name], self._resolve) if name in self._options else None
 
     def _get_value(self, field: str, files: Mapping[str, Mapping[str, Any]] | None = None) -> Any:
         """Return the value of a placeholder such as `sample` or `sample.name`. The names in `files` are for errors."""
