@@ -272,6 +272,7 @@ def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
         server = get_server_pid(project)
     match event:
         case "down":
+            Terminal(state, os.environ | {"OTHER": "variable"}).check_output("runs")  # A reader does not replace it.
             assert f"Stopped the embedded server (process {server})" in terminal.check_output("down")
         case "up":
             with terminal.start_until("Ctrl-C to stop", "up") as (up, _):

@@ -30,13 +30,17 @@ _PACKAGES = ("warrener", "warrener_services", "warrener_plugins")
 
 
 def compute_fingerprint(environment: Mapping[str, str], *arguments: object) -> str:
-    """Return a digest of everything that would shape a server which this process starts with these arguments."""
+    """Return a digest of everything that would shape a server which this process starts with these arguments.
+
+    Its part before the colon covers only what matters to a command that reads: software, settings and credentials.
+    """
     variables = sorted(item for item in environment.items() if not _IGNORED_VARIABLES.fullmatch(item[0]))
     files = [value for name, value in variables if name.startswith(_FILE_VARIABLES)]
     files += [f"{environment.get('HOME')}/{name}" for name in _CREDENTIAL_FILES]
     versions = [*map(_get_file_version, files), *list_installation_times()]
-    parts = (sys.executable, arguments, variables, versions, system.read_process_context())
-    return hashlib.sha256(ascii(parts).encode()).hexdigest()
+    settings = [item for item in variables if item[0].startswith((*_FILE_VARIABLES, "SSH_AUTH_SOCK"))]
+    parts = (sys.executable, arguments, settings, versions), (variables, system.read_process_context())
+    return ":".join(hashlib.sha256(ascii(part).encode()).hexdigest()[:32] for part in parts)
 
 
 def list_installation_times() -> list[int]:

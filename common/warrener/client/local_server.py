@@ -339,7 +339,10 @@ class LocalServerSession:
             found, process = states.connect_to_server(state), None
             if found is not None and found[0].mode == "embedded":
                 if may_start or may_replace:
-                    is_stale = found[0].fingerprint != self._compute_fingerprint(state)
+                    own, is_reader = self._compute_fingerprint(state), self._read_only and self.is_automatic
+                    is_stale = not found[0].fingerprint.startswith(
+                        own.partition(":")[0] if is_reader and not self._has_workflow else own
+                    )
                     if is_stale and states.stop_server(*found, self._get_stop_condition()):
                         found, may_start = states.connect_to_server(state), True
                 elif not (self._read_only or states.is_project_state(state)):
@@ -455,6 +458,11 @@ class UiSession(LocalServerSession):
         if gateway is None:
             raise WarrenerError(f"{self.state_dir} was removed, so there is nothing left to show")
         return True
+
+    def stop_unused_server(self) -> None:
+        """Stop the server, and with it the web UI, unless another command or a run needs it."""
+        if self.record is not None and self._connection is not None:
+            states.stop_server(self.record, self._connection, "unused")
 
     def _choose_state(self) -> tuple[Path | None, bool]:
         state = find_state_dir(self.configuration) or states.get_default_state_dir()

@@ -23,6 +23,7 @@ import os
 import shlex
 import socket
 import stat
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -385,6 +386,7 @@ def stop_server(record: ServerRecord, connection: ControlConnection, condition: 
         while message := connection.wait_for_message():
             if "stays" in message:
                 return False
+            sys.stderr.writelines(f"warning: {warning}\n" for warning in message.get("warnings", ()))
     except TimeoutError:
         raise GatewayUnavailableError(f"{record.description} does not respond; stop that process") from None
     return True

@@ -87,7 +87,8 @@ def down() -> None:
     from warrener.client.local_server import find_state_dir
     from warrener.config.config_file import load_configuration
 
-    state, server = find_state_dir(load_configuration()) or states.get_default_state_dir(), None
+    own = find_state_dir(load_configuration())
+    state, server = own or states.get_default_state_dir(), None
     if record := states.read_record(state):
         with states.hold_start_lock(state):
             if (server := states.connect_to_server(state)) and not states.stop_server(*server, "detached"):
@@ -95,7 +96,8 @@ def down() -> None:
                     f"a command or a program is running workflows on {record.description} in {state}, and would "
                     "start it again; stop that first"
                 )
-    print_line(f"Stopped {server[0].description} in {state}." if server else f"No server is running in {state}.")
+    hint = "" if own else " To stop a project's server, run this command in that project."
+    print_line(f"Stopped {server[0].description} in {state}." if server else f"No server is running in {state}.{hint}")
 
 
 serve = create_group("Run one service of a cluster (needs RabbitMQ and a database).", _SERVE_EPILOG, has_default=False)

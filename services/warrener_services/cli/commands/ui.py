@@ -82,6 +82,7 @@ def ui(
                         if login.base_url != previous.base_url:
                             print_stderr("The web UI has moved to another port. This is its new link:")
                             _print_link(login)
+            session.stop_unused_server()
 
 
 def _print_link(login: LoginUrlView) -> None:

@@ -45,6 +45,7 @@ _POLL_S = 0.5
 _LOCK_POLL_S = 0.25
 """A server must notice that its state directory was replaced before a new server has started there."""
 _ENV_POLLS, _ENV_POLL_S = 250, 0.02
+_INTERRUPTED_RUNS = "unfinished runs were interrupted; see `warrener runs`, and repeat their commands to resume them"
 
 UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
 """Returns whether any of the given runs is unfinished. With `None`, it considers all runs."""
@@ -169,6 +170,8 @@ class ControlServer:
             self._poll()
             is_needed = bool(self._count_needed_slots())
             if "detached" in self._stop_requests.values() and (self._is_up or not is_needed):
+                for client in [*self._stop_requests] if await has_unfinished(None) else ():
+                    client.send(warnings=[_INTERRUPTED_RUNS])
                 self.stop()
                 break
             if not is_needed:
