@@ -88,5 +88,6 @@ def _list_parameters(kind: ObjectKind, verb: Verb, model: Any) -> Iterator[Param
     if model is not None and method == "POST":
         yield declare("fields", annotation=model, default=None)
     elif model is not None:
-        model.model_rebuild()  # FastAPI reads its signature, which a model whose build is deferred does not have yet.
+        if method == "GET":  # FastAPI reads the signature, which a model does not have until it is built.
+            model.model_rebuild()
         yield declare("fields", annotation=Annotated[model, Depends(model) if method == "GET" else Body()])
