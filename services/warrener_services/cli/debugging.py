@@ -46,7 +46,7 @@ from warrener.sdk.storage import ValueStore
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
 from warrener_services.cli.formatting.terminal import format_one_line, print_stderr
-from warrener_services.cli.launch.up import load_worker_settings
+from warrener_services.cli.launch.local_settings import load_worker_settings
 from warrener_services.job_submission.factory import open_executor
 
 _SHELL_SCRIPT = """\

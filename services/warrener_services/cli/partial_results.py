@@ -26,7 +26,7 @@ from warrener.messages.files import Layer
 from warrener.targets.site_files import open_site_files
 from warrener.workflows.published_outputs import describe_publication, select_published
 from warrener.workflows.spec.task_kinds import StageTaskSpec
-from warrener_services.cli.launch.up import load_worker_settings
+from warrener_services.cli.launch.local_settings import load_worker_settings
 from warrener_services.data_staging.publishing import publish_to_directory
 
 

@@ -26,7 +26,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import structlog
@@ -49,6 +48,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.plugins import PluginError
 from warrener.runtime.readiness import READY_CALLBACK
+from warrener_services.cli.launch.local_settings import read_target
 
 if TYPE_CHECKING:
     from warrener_services.job_submission.executor import JobExecutor
@@ -83,14 +83,6 @@ def get_target_name(settings: Settings) -> str:
     config = settings.target_config and settings.target_config + settings.storage
     identity = [address, settings.batch_options + config, _get_project_id(settings)]
     return f"{label}-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:8]}"
-
-
-def read_target(state_dir: Path, name: str) -> dict[str, Any] | None:
-    """Return the stored settings of a target's workers, unless they are missing or damaged."""
-    try:
-        return dict(json.loads((state_dir / TARGETS_DIR / f"{name}.json").read_bytes()))
-    except (OSError, ValueError):
-        return None
 
 
 def _get_worker_name(settings: Settings) -> str:

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from warrener.broker.factory import open_broker
 from warrener.client import state_directory as states
 from warrener.client.embedded import apply_target_flags, resolve_target_settings
-from warrener.client.local_server import LocalServerSession, find_state_dir
+from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import JOB_VARIABLE, load_configuration
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
@@ -41,7 +41,6 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.core.task_kinds import SERVICE_BY_KIND, TaskKind
-from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.users import is_api_token
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
@@ -61,7 +60,8 @@ from warrener_services.cli.generated_code import speed_up_imports
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
-from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name, read_target
+from warrener_services.cli.launch.local_settings import BROKER, get_local_settings, load_local_settings
+from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
     from warrener.client.async_client import AsyncClient
@@ -108,7 +108,6 @@ def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
     return list(names)
 
 
-BROKER = "memory://"
 _SERVICES = ("scheduler", "gateway")
 _WORKERS = tuple(SERVICE_BY_KIND.values())
 _EMBEDDED_OPTIONS = {"job_submission": {"on_executor": lambda executor: executor.disable_workers()}}
@@ -171,7 +170,7 @@ def run_all_in_one(
     state = state or find_state_dir(configuration)
     os.environ.update(configuration.variables)  # Plug-ins read their settings from the environment.
     is_project = state is not None and state.name == states.STATE_DIR_NAME
-    settings = _load_local_settings(
+    settings = load_local_settings(
         slots, state, verbose=verbose, project=state.parent if state and is_project else None
     )
     settings = apply_target_flags(settings, target, batch_options).model_copy(update={"slots": slots} if slots else {})
@@ -187,7 +186,7 @@ def run_all_in_one(
 
 def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, project: Path) -> int:
     """Run the embedded server until it is no longer needed, and return the exit code."""
-    settings = _load_local_settings(None, state, project=project)
+    settings = load_local_settings(None, state, project=project)
     settings = _use_own_token(_use_socket_dir(settings, claim))
     if "stop_timeout" not in settings.model_fields_set:
         settings = settings.model_copy(update={"stop_timeout": _EMBEDDED_STOP_TIMEOUT})
@@ -206,32 +205,6 @@ async def _stop_local_jobs(settings: Settings) -> None:
 
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
     await stop_all_jobs(get_site(settings).attempts_dir, partial(is_owned_by, worker))
-
-
-def load_worker_settings(session: LocalServerSession, target: str | None = None) -> Settings:
-    """Return the settings with which a command does the work of a local server's workers, or of those of a target.
-
-    Raises:
-        InvalidRequestError: If the server has no such target.
-    """
-    assert session.state_dir is not None
-    os.environ.update(session.configuration.variables)
-    settings = _load_local_settings(None, session.state_dir)
-    if not target or target == LOCAL_TARGET:
-        return _get_local_settings(settings)
-    if (values := read_target(settings.state, target)) is None:
-        raise InvalidRequestError(f"{settings.state} has no settings of the target {target}; run the workflow again")
-    return settings.replace_target_settings(values)
-
-
-def _get_local_settings(settings: Settings, min_slots: int = 1) -> Settings:
-    """Return the settings of the workers for this machine. If the server has a target, `slots` is meant for that."""
-    if not settings.target_address.is_local:
-        fields = {name: Settings.model_fields[name] for name in ("target", "target_name", "account", "slots")}
-        defaults = {name: field.get_default(call_default_factory=True) for name, field in fields.items()}
-        settings = settings.model_copy(update=defaults)
-    # A lower `--jobs` limits only its own run.
-    return settings.model_copy(update={"slots": max(settings.slots, min_slots)})
 
 
 def _run(settings: Settings, claim: ServerClaim, control: ControlServer, apps: Sequence[Worker]) -> int:
@@ -288,39 +261,6 @@ def _load_plugin_workers(settings: Settings, apps: Sequence[Worker]) -> list[_Pl
                 raise InvalidSettingsError(f"{plugin}: {name} is also the name of an app; rename one of the two")
             found.append(_PluginWorker(plugin, name, executor))
     return found
-
-
-def _load_local_settings(
-    slots: int | None, state: Path | None, *, verbose: bool = False, project: Path | None = None
-) -> Settings:
-    """Read the settings for `warrener up`, overriding those that would require external servers."""
-    overrides: dict[str, object] = {
-        "broker": BROKER,
-        "gossip": "static://",
-        "agent": "",
-        "join": "",
-        "store": "",
-        "worker": "",
-    }
-    if slots is not None:
-        overrides["slots"] = slots
-    if state is not None:
-        overrides["state"] = state.absolute()
-    for variable in ("WARRENER_BROKER", "WARRENER_STORE", "WARRENER_GOSSIP", "WARRENER_AGENT"):
-        if os.environ.get(variable):
-            _warn(f"{variable} is ignored, because `warrener up` needs no servers. For a fleet, use `warrener serve`.")
-    settings = Settings.read(**overrides)
-    if verbose or "log" not in settings.model_fields_set:
-        settings = settings.model_copy(update={"log": "info" if verbose else "warning"})
-    if "trust_workflow_directories" not in settings.model_fields_set:
-        settings = settings.model_copy(update={"trust_workflow_directories": True})
-    if "inherit_env" not in settings.model_fields_set:  # Over TCP, other people may be able to submit jobs.
-        settings = settings.model_copy(update={"inherit_env": settings.listen_url.startswith("unix:")})
-    if not settings.mail_servers:
-        settings = settings.model_copy(update={"mail_servers": (LOCAL_MAIL_SERVER,)})
-    if not settings.local_stage_roots and (root := (project or Path()).absolute()) != Path("/"):
-        settings = settings.model_copy(update={"stage_roots": (root, *settings.stage_roots)})
-    return settings
 
 
 def _use_socket_dir(settings: Settings, claim: ServerClaim) -> Settings:
@@ -427,7 +367,7 @@ class _OnDemandServices:
         self, settings: Settings, store: Store, control: ControlServer, apps: Sequence[Worker], *, is_up: bool
     ) -> None:
         self.settings, self._store, self._control, self._apps, self._is_up = settings, store, control, apps, is_up
-        self.targets = TargetWorkers(settings, store, _get_local_settings(settings))
+        self.targets = TargetWorkers(settings, store, get_local_settings(settings))
         self._plugin_workers: Sequence[_PluginWorker] = ()
         self._started_at = datetime.now(UTC)
 
@@ -439,7 +379,7 @@ class _OnDemandServices:
         control, idle_timeout_s = self._control, self.settings.idle_timeout.total_seconds()
         greeting = self._build_greeting(0, has_interrupted_runs=await _has_unfinished(self._store, None))
         while min_slots := await control.wait_for_work(idle_timeout_s, greeting):
-            local, self._started_at = _get_local_settings(self.settings, min_slots), datetime.now(UTC)
+            local, self._started_at = get_local_settings(self.settings, min_slots), datetime.now(UTC)
             try:
                 async with keep_reserve(self.settings.state):
                     forced_exit = await self._run_once(local)
@@ -677,7 +617,7 @@ def format_banner(
     settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker] = (), link: Sequence[str] = ()
 ) -> list[str]:
     """Return the lines of the startup banner. `link` has the lines that say how to open the web UI."""
-    slots = "1 slot" if (count := _get_local_settings(settings).slots) == 1 else f"{count} slots"
+    slots = "1 slot" if (count := get_local_settings(settings).slots) == 1 else f"{count} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
     is_custom_dir = settings.state not in (
         default,

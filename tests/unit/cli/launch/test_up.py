@@ -13,15 +13,16 @@ from warrener import InvalidSettingsError
 from warrener.config.settings import Settings
 from warrener.worker.executor import ExecutorProvider
 from warrener.worker.functions.worker import Worker
-from warrener_services.cli.launch.up import _load_local_settings, _load_plugin_workers
+from warrener_services.cli.launch.local_settings import load_local_settings
+from warrener_services.cli.launch.up import _load_plugin_workers
 
 
 def test_up_logs_only_warnings_unless_configured_otherwise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("WARRENER_LOG", raising=False)
-    assert _load_local_settings(None, tmp_path).log == "warning"
-    assert _load_local_settings(None, tmp_path, verbose=True).log == "info"
+    assert load_local_settings(None, tmp_path).log == "warning"
+    assert load_local_settings(None, tmp_path, verbose=True).log == "info"
     monkeypatch.setenv("WARRENER_LOG", "debug")
-    assert _load_local_settings(None, tmp_path).log == "debug"
+    assert load_local_settings(None, tmp_path).log == "debug"
 
 
 def test_plugins_add_workers_and_broken_plugin_is_skipped(
