@@ -209,8 +209,9 @@ def test_invalid_settings_are_reported(offline: MistakeTerminal) -> None:
     assert "warrener admin keys" in offline.run_expecting_error(
         "serve", "scheduler", WARRENER_BROKER="amqp://127.0.0.1:1/", WARRENER_KEYS="none"
     )
+    offline.check_output("admin", "keys", "keys")
     assert "is not a valid RabbitMQ URL" in offline.run_expecting_error(
-        "serve", "env_setup", WARRENER_BROKER="amqps://a:b@h:99999/"
+        "serve", "env_setup", WARRENER_BROKER="amqps://a:b@h:99999/", WARRENER_KEYS="keys"
     )
     assert "WARRENER_BROKER is not set" in offline.run_expecting_error("serve", "scheduler")
 

@@ -129,6 +129,7 @@ def test_deployed_graph_gives_the_same_result(client: Client) -> None:
 @pytest.mark.parametrize("text", DOC_EXAMPLES[1:], ids=range(1, len(DOC_EXAMPLES)))
 def test_documented_example_works(project: Terminal, text: str) -> None:
     (project.directory / "words.txt").write_text("pear\napple\n")
+    (project.directory / "samples.csv").write_text("sample,lane,reads\nA,1,words.txt\n")
     done = run_script(project, text)
     assert done.returncode == 0, done.stderr
     assert done.stdout.split("\n")[:-1] == re.findall(r"print\(.*\)  # (.*)", text)

@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[2]
 
 def run_bench(*args: str) -> list[dict]:
     command = [sys.executable, "-m", "benchmarks", *args]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=200)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode in (0, EXIT_GOAL_MISSED), done.stderr
     return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
 
@@ -33,6 +33,7 @@ def test_every_workload_prints_result(on: str) -> None:
     assert [(line["bench"], line["on"]) for line in lines] == [(name, on) for name in SYSTEMS[on].workloads]
 
 
+@pytest.mark.timeout(900)  # It runs about thirty commands, and half of them start a server.
 def test_everyday_commands_give_correct_results_with_and_without_running_server(tmp_path: Path) -> None:
     groups = ["files-2", "task-one", "file-guard", "task-guard"]
     lines = run_bench("everyday", *groups, "--peers", "pool", "--rounds", "1", "--plot", str(tmp_path / "chart.svg"))
