@@ -234,7 +234,7 @@ class RunFollower:
             output_since: The output of tasks that ended before this time is left out.
         """
         output, waits = _OutputReader(self.client, output_since), _WaitExplainer(self.client)
-        etag, pause_s, asked_s = "", _MIN_PAUSE_S, time.monotonic()
+        etag, pause_s, polled_s = "", _MIN_PAUSE_S, time.monotonic()
 
         def poll() -> RunDetailView:
             detail = self.client.get_status(run, wait_s=_POLL_S if etag else 0, etag=etag, max_tasks=MAX_FOLLOWED_TASKS)
@@ -249,12 +249,12 @@ class RunFollower:
 
         while not (detail := self.retry(poll)).is_finished:
             etag = detail.etag
-            is_busy = time.monotonic() - asked_s < _POLL_S
+            is_busy = time.monotonic() - polled_s < _POLL_S
             pause_s = min(1.5 * pause_s, _MAX_PAUSE_S) if is_busy else _MIN_PAUSE_S
             self.retry(
                 partial(self.client.has_finished, run, wait_s=pause_s + min(_PAUSE_PER_TASK_S * detail.task_count, 20))
             )
-            asked_s = time.monotonic()
+            polled_s = time.monotonic()
         return detail
 
 

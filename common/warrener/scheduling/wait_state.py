@@ -190,7 +190,7 @@ class TaskWaitState:
     driver: DriverState | None = None
 
     def with_changes(self, fields: Mapping[str, object]) -> TaskWaitState:
-        """Return a copy with other values in some fields. `dataclasses.replace` takes twenty times as long."""
+        """Return a copy with other values in some fields. Unlike `replace`, this does not call `__init__`."""
         assert fields.keys() <= self.__dataclass_fields__.keys()
         changed = object.__new__(TaskWaitState)
         vars(changed).update(vars(self), **fields)

@@ -180,7 +180,7 @@ class Tick:
                 row.excused = True
             self.tasks.add_finished(row)
             self.activity.add_finished(row)
-            # The event processor has never heard of a map item that has not waited, such as most cache hits.
+            # The event processor has no record of a map item that has not waited, such as most cache hits.
             if row.policy.uses_events and (row.parent is None or row.wait_state.has_waited or row.fault):
                 self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
