@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,7 +15,9 @@ from warrener_plugins.hpc.remote import target_server
 UNUSED: Any = None
 
 
-async def test_pagination_skips_no_job_while_others_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pagination_skips_no_job_while_others_are_deleted(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(target_server, "_PAGE_CHARACTERS", 1)
     jobs = {n: JobHandle(AttemptRef(RunId("0" * 16), n, 1), "note") for n in range(12)}
 
@@ -22,7 +25,7 @@ async def test_pagination_skips_no_job_while_others_are_deleted(monkeypatch: pyt
         return list(jobs.values())
 
     target: Any = SimpleNamespace(list_jobs=list_jobs)
-    served, after, reported = target_server._TargetRpcHandler(UNUSED, target, UNUSED), "", []
+    served, after, reported = target_server._TargetRpcHandler(UNUSED, target, tmp_path), "", []
     while page := await served.list_jobs(after):
         [(ref, _)] = page
         after = ref.file_name
