@@ -7,18 +7,16 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
+import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
 
-from warrener.files.digests import DigestCache, get_signature, is_settled, lock
+from warrener.files.digests import DigestCache, get_signature, is_settled
 from warrener.fs.safe_io import open_regular_fd
 from warrener.targets.host_checks import get_base_env
 
 _SETUP_TIMEOUT_S = 60.0
-_SETUP_INTERVAL_S = 60.0
-"""How long the search path after a target's setup is remembered. Loading modules for every job would be slow."""
 
 
 def hash_programs(names: Sequence[str], path: str, setup: Sequence[str], digests: DigestCache) -> dict[str, str]:
@@ -28,12 +26,11 @@ def hash_programs(names: Sequence[str], path: str, setup: Sequence[str], digests
         names: Words without a slash.
         path: The search path with which the job starts. If it is empty, that of this process applies.
         setup: The command prefix that runs the target's `init` lines and loads its modules, if it has any.
-        digests: The worker's remembered digests. A worker with another instance runs the setup again.
+        digests: The worker's remembered digests.
     """
     path, found = path or get_base_env(inherit_all=False)["PATH"], {}
     if setup:
-        with lock(tuple(setup)):
-            path = _get_path_after(tuple(setup), path, time.monotonic() // _SETUP_INTERVAL_S, digests)
+        path = _get_path_probe(tuple(setup), path).read()
     for name in names:
         with suppress(OSError, ValueError):
             if (program := find_program(name, path)).startswith("/"):
@@ -60,8 +57,31 @@ def _hash_file(path: str, _signature: str, digests: DigestCache) -> str:
         return digests.get_digest(file)
 
 
-@lru_cache(maxsize=32)
-def _get_path_after(setup: tuple[str, ...], path: str, _interval: float, _owner: DigestCache) -> str:
+class _PathProbe:
+    """Finds the search path that a setup leaves.
+
+    A setup can read any file, so its result is never remembered. It can also be slow, so all callers that are
+    waiting when it starts share its result.
+    """
+
+    def __init__(self, setup: tuple[str, ...], path: str) -> None:
+        self._setup, self._path = setup, path
+        self._lock = threading.Lock()
+        self._starts, self._result = 0, path
+
+    def read(self) -> str:
+        starts = self._starts
+        with self._lock:
+            if self._starts == starts:
+                self._starts += 1
+                self._result = _get_path_after(self._setup, self._path)
+            return self._result
+
+
+_get_path_probe = lru_cache(maxsize=32)(_PathProbe)
+
+
+def _get_path_after(setup: tuple[str, ...], path: str) -> str:
     """Return the search path that a setup leaves, or `path` if it fails, as it may on a cluster's login node."""
     with suppress(OSError, subprocess.SubprocessError):
         output = subprocess.check_output(  # noqa: S603 - only administrators write a setup

@@ -185,11 +185,11 @@ async def test_remembered_program_is_hashed_again_after_a_change(tmp_path, monke
     assert digests[0] == digests[2] != digests[1]
 
 
-async def test_new_worker_in_the_same_process_runs_the_setup_again(tmp_path: Path) -> None:
+async def test_program_follows_every_change_of_the_setup(tmp_path: Path) -> None:
     setup, digests = ["bash", "-c", '. "$0"; exec "$@"', str(tmp_path / "init")], []
+    host = LocalJobHost(SiteLayout("local", tmp_path / "site"), LocalAccess())
     for name in "aba":
         bash(f"mkdir -p {name}; cd {name}; echo {name} > tool; chmod +x tool; echo PATH=$PWD > ../init", tmp_path)
-        host = LocalJobHost(SiteLayout("local", tmp_path / "site"), LocalAccess())
         digests.append((await host.hash_programs(["tool"], "", setup))["tool"])
     assert digests[0] == digests[2] != digests[1]
 
