@@ -25,7 +25,7 @@ async def test_pagination_skips_no_job_while_others_are_deleted(
         return list(jobs.values())
 
     target: Any = SimpleNamespace(list_jobs=list_jobs)
-    served, after, reported = target_server._TargetRpcHandler(UNUSED, target, tmp_path), "", []
+    served, after, reported = target_server._TargetRpcHandler(tmp_path, target, UNUSED), "", []
     while page := await served.list_jobs(after):
         [(ref, _)] = page
         after = ref.file_name
