@@ -25,7 +25,7 @@ from pathlib import PurePath
 from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef
+from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
 
 DEFAULT_AFTER_TIMEOUT_S = 300.0
 """The default timeout of a job's `after` command."""
@@ -176,6 +176,11 @@ class Job:
     """For a function job, the modules that a target may import once for all such jobs. See `warrener.sdk.preload`."""
     name: str = ""
     """`WORKFLOW.TASK`, for people who list the target's jobs. It is not unique, and may contain any character."""
+    project: str = DEFAULT_PROJECT
+    priority: int = 4
+    """From 0 to 9. A target with its own queue starts higher priorities first, and then the earliest `received_ns`."""
+    received_ns: int = 0
+    """When the worker received the attempt, since the epoch. Staging inputs must not change the scheduler's order."""
 
 
 def reject_target_config(job: Job) -> None:
@@ -236,6 +241,42 @@ def postpone_for_disk_space(error: Exception) -> JobPostponed:
     )
 
 
+class PilotConfig(NamedTuple):
+    """The setting `pilots`. A pilot is one allocation of a batch system that runs many jobs.
+
+    Attributes:
+        max_count: The most pilots that a project has at a time.
+        cpus: The cores of each pilot. The default is all cores of the partition's smallest node.
+        memory_bytes: Its memory. The default is those cores' share of the node's memory, less a tenth.
+        gpus: Its GPUs.
+        time_s: Its time limit. The default is four hours, or the partition's limit if that is lower.
+        idle_s: How long it waits for another job before it exits.
+    """
+
+    max_count: int
+    cpus: int | None = None
+    memory_bytes: int | None = None
+    gpus: int = 0
+    time_s: float | None = None
+    idle_s: float = 60.0
+
+
+class PilotUsage(NamedTuple):
+    """What a pilot has done so far, for all runs of its project. It was busy by `busy_cpu_s / (cpus * elapsed_s)`.
+
+    Attributes:
+        cpus: Its cores.
+        jobs: How many jobs it has started.
+        elapsed_s: How long it has been running.
+        busy_cpu_s: The time for which jobs have held its cores, summed over the cores.
+    """
+
+    cpus: int
+    jobs: int
+    elapsed_s: float
+    busy_cpu_s: float
+
+
 class JobActive(NamedTuple):
     """A job that has not finished.
 
@@ -244,12 +285,14 @@ class JobActive(NamedTuple):
         reason: What a queued or suspended job is waiting for. Users see the whole text.
         job_id: The ID that the batch system's own commands accept, or an empty string if there is none yet.
         node: The node or nodes that the batch system has given the job, or an empty string.
+        pilot: The recent usage of the pilot that runs the job, if one does. `job_id` is then the pilot's.
     """
 
     phase: Literal["queued", "running", "suspended"]
     reason: str = ""
     job_id: str = ""
     node: str = ""
+    pilot: PilotUsage | None = None
 
 
 class JobStepResult(NamedTuple):
@@ -286,8 +329,9 @@ class JobFinished:
     """Whether one of the job's processes was killed for lack of memory, by the kernel or by the runner."""
     usage: JobResourceUsage | None = None
     job_id: str = ""
-    """`job_id` and `node` are as in `JobActive`. A short job may finish before any poll has seen it active."""
+    """`job_id`, `node` and `pilot` are as in `JobActive`. A short job may finish before any poll has seen it."""
     node: str = ""
+    pilot: PilotUsage | None = None
 
 
 class JobLost(NamedTuple):
@@ -297,8 +341,9 @@ class JobLost(NamedTuple):
     can_requeue: bool = True
     """False if the job never started, and another attempt would probably end in the same way."""
     job_id: str = ""
-    """`job_id` and `node` are as in `JobActive`."""
+    """`job_id`, `node` and `pilot` are as in `JobActive`."""
     node: str = ""
+    pilot: PilotUsage | None = None
 
     @property
     def never_started(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -265,11 +266,12 @@ class JobExecutor:
         self, assignment: AssignedAttempt, on_staged: Callable[[], None] = lambda: None
     ) -> tuple[Job, JobHandle, SecretRedactor]:
         """Give an attempt's job its files and start it, or reattach to it."""
+        received_ns = time.time_ns()
         self._report_initial_status(assignment)
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
         if self._environments is not None and assignment.ref not in self._handles:
             await self._environments.use_own_copy(assignment)
-        job = await self._prepare(assignment)
+        job = replace(await self._prepare(assignment), received_ns=received_ns)
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
         if assignment.ref not in self._handles:

@@ -156,6 +156,8 @@ def build_job(
         options=spec.target_options,
         config=spec.setup.config if spec.setup else {},
         name=f"{dispatch.workflow}.{dispatch.task_name}",
+        project=dispatch.project,
+        priority=dispatch.priority,
     )
 
 
