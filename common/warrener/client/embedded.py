@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 
 _MAX_SLOTS = 100_000
 
+PilotsFlag = int | str | Mapping[str, object] | None
+"""A value for `--pilots`, such as `4`, `"max=4,cpus=32"` or `{"max": 4, "cpus": 32}`. `None` leaves the setting."""
+
 
 @dataclass(frozen=True, slots=True)
 class Connection:
@@ -37,7 +40,7 @@ class Connection:
         state_dir: The state directory of an embedded server or of `warrener up`, or `None` for a configured gateway.
         target: The name of the target for new runs, or `None` to let the server decide.
         is_target_chosen: Whether the user has asked for that target, with a flag or a setting.
-        target_description: The address and the batch options behind `target`, for messages, if they are known.
+        target_description: The address, batch options and pilots behind `target`, for messages, if they are known.
         check_inputs: The setting of that name, which is the default for new runs.
     """
 
@@ -69,6 +72,7 @@ def connect(
     slots: int | None = None,
     target: str | None = None,
     batch_options: str | None = None,
+    pilots: PilotsFlag = None,
     keep_running: bool = False,
     read_only: bool = False,
 ) -> Iterator[Connection]:
@@ -86,6 +90,7 @@ def connect(
             this host with fewer slots, a warning says so.
         target: Where jobs run, instead of the setting `target`. On a shared server, it is the name of a target.
         batch_options: Options for the batch system, which are added to the setting `batch_options`.
+        pilots: The number or the keys of pilot jobs, which replace those keys of the setting `pilots`.
         keep_running: Whether an embedded server keeps running afterwards, until its runs have finished.
         read_only: Whether the client only reads. It then neither resumes runs nor starts scheduled ones.
 
@@ -107,21 +112,23 @@ def connect(
         settings = configuration.read_settings(Settings)
         with Client(build_gateway_address(settings, session=session)) as client:
             if session is None:
-                name = _choose_shared_target(configuration, target, batch_options)
+                name = _choose_shared_target(configuration, target, batch_options, pilots)
                 yield Connection(
                     client, is_embedded=False, state_dir=None, _session=None, target=name, is_target_chosen=bool(name),
                     check_inputs=settings.check_inputs,
                 )  # fmt: skip
                 return
-            settings = apply_target_flags(settings, target, batch_options)
+            settings = apply_target_flags(settings, target, batch_options, pilots)
             session.get_gateway()
             is_chosen = bool(target or configuration.get("target"))
             name = _choose_own_target(session, settings, slots, is_chosen=is_chosen, read_only=read_only)
             if batch_options and not is_chosen:
                 raise InvalidSettingsError("--batch-options needs --target, even if `warrener up` has a target")
+            if pilots is not None and name is None:
+                raise InvalidSettingsError("--pilots needs --target, even if `warrener up` has a target")
             if keep_running:
                 session.keep_running()
-            description = describe_target(settings.target, settings.batch_options)
+            description = describe_target(settings.target, settings.batch_options, settings.pilots)
             yield Connection(
                 client,
                 session.is_embedded,
@@ -187,10 +194,14 @@ def _create_session(
     return LocalServerSession(configuration, directory, creates_state=True, read_only=read_only, slots=slots)
 
 
-def apply_target_flags(settings: Settings, target: str | None, batch_options: str | None) -> Settings:
-    """Return the settings with `--target` and `--batch-options`. Raise `InvalidSettingsError` if one is invalid."""
-    if not (target or batch_options):
+def apply_target_flags(
+    settings: Settings, target: str | None, batch_options: str | None = None, pilots: PilotsFlag = None
+) -> Settings:
+    """Return the settings with `--target`, `--batch-options` and `--pilots`, or raise `InvalidSettingsError`."""
+    if not (target or batch_options) and pilots is None:
         return settings
+    from warrener.config.pilots import merge_pilots, parse_pilots
+
     values = settings.dump_target_settings()
     if target and target not in (settings.target, settings.target_name):
         if not settings.target_address.is_local:  # These describe the configured target.
@@ -198,11 +209,24 @@ def apply_target_flags(settings: Settings, target: str | None, batch_options: st
         values["target"] = target
     if batch_options:
         values["batch_options"] = f"{settings.batch_options} {batch_options}".strip()
+    wants_pilots = False
+    if pilots is not None:
+        try:
+            values["pilots"] = merge_pilots(settings.pilots, pilots)
+            wants_pilots = bool(parse_pilots(values["pilots"]))
+        except ValueError as error:
+            raise InvalidSettingsError(f"--pilots: {error}") from None
     try:
-        return settings.replace_target_settings(values)
+        settings = settings.replace_target_settings(values)
     except InvalidSettingsError as error:
         message = str(error).replace("WARRENER_TARGET:", "--target:")
         raise InvalidSettingsError(message.replace("WARRENER_BATCH_OPTIONS:", "--batch-options:")) from error
+    if wants_pilots and not settings.target_address.is_slurm:
+        raise InvalidSettingsError(
+            f"--pilots needs Slurm, but the target is {settings.target}; "
+            "use --target slurm or --target slurm+ssh://HOST"
+        )
+    return settings
 
 
 def resolve_target_settings(settings: Settings) -> Settings:
@@ -219,11 +243,18 @@ def resolve_target_settings(settings: Settings) -> Settings:
         raise InvalidSettingsError(f"cannot use the target {settings.target}: {error}") from error
 
 
-def _choose_shared_target(configuration: Configuration, target: str | None, batch_options: str | None) -> str | None:
+def _choose_shared_target(
+    configuration: Configuration, target: str | None, batch_options: str | None, pilots: PilotsFlag
+) -> str | None:
     """Return the name of the target to request from a shared server, whose workers only its administrators set up."""
     # Outside a profile, the setting is meant for the workers or the embedded server on this host.
     if not target and (value := configuration.values.get("target")) and value.profile:
         target = value.text
+    if pilots is not None:
+        raise InvalidSettingsError(
+            "this command uses a shared server, which does not accept --pilots. Ask an administrator to set "
+            "WARRENER_PILOTS for the target's worker, or remove the setting `gateway` to use your own cluster"
+        )
     if batch_options or ":" in (target or ""):
         raise InvalidSettingsError(
             "this command uses a shared server, which accepts neither a target's address nor --batch-options. Give "

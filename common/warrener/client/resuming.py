@@ -307,7 +307,7 @@ class RunStarter:
         # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
         is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
         if is_new_target and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
-            return f"it has another target ({run.target or LOCAL_TARGET}) or other batch options"
+            return f"it has another target ({run.target or LOCAL_TARGET}), or other batch options or pilots"
         # A run that has published its results does not do so again.
         if (published := list_published_files(self._client, run.id)) is not None:
             if later := [other for other in self._list_runs(f"dir:{self._place}") if other.id != run.id]:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, TextIO
 
 from warrener.api.runs import DryRunView
-from warrener.client.embedded import Connection, connect
+from warrener.client.embedded import Connection, PilotsFlag, connect
 from warrener.client.overrides import add_overrides, warn_of_unused
 from warrener.client.published_files import download_results
 from warrener.client.resuming import RunStarter, StartedRun, is_interrupted
@@ -70,6 +70,7 @@ def run_to_end(
     profile: str | None = None,
     target: str | None = None,
     batch_options: str | None = None,
+    pilots: PilotsFlag = None,
     on_progress: ProgressCallback | None = None,
     show_output: bool = True,
     link_stream: TextIO | None = None,
@@ -88,6 +89,7 @@ def run_to_end(
         profile: The name of a profile in `warrener.toml`.
         target: Where jobs run, such as `slurm+ssh://hpc`. The default is the setting `target`.
         batch_options: Options for every submission to the batch system, such as `--partition=long`.
+        pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
         on_progress: Receives updates while the run is active. `ProgressPrinter()` prints them to standard error.
         show_output: Whether the updates include what the tasks print.
         link_stream: The stream to which `on_progress` prints, if the updates are to link to the run's page. Only a
@@ -107,7 +109,7 @@ def run_to_end(
     workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
     check_run(workflow, **options)
     with connect(
-        workflow.directory, profile=profile, target=target, batch_options=batch_options, slots=jobs
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, slots=jobs
     ) as connection:
         follower = _create_follower(connection, on_progress, show_output=show_output)
         with _create_starter(connection, follower, workflow, options) as starter, _interrupt_on_signals():
@@ -148,6 +150,7 @@ def start_detached(
     profile: str | None = None,
     target: str | None = None,
     batch_options: str | None = None,
+    pilots: PilotsFlag = None,
     on_progress: ProgressCallback | None = None,
     link_stream: TextIO | None = None,
     **options: Any,
@@ -156,7 +159,7 @@ def start_detached(
     workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
     check_run(workflow, **options)
     with connect(
-        workflow.directory, profile=profile, target=target, batch_options=batch_options, slots=jobs
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, slots=jobs
     ) as connection:
         follower = _create_follower(connection, on_progress)
         with _create_starter(connection, follower, workflow, options) as starter:
@@ -173,13 +176,14 @@ def preview_run(
     profile: str | None = None,
     target: str | None = None,
     batch_options: str | None = None,
+    pilots: PilotsFlag = None,
     **options: Any,
 ) -> DryRunView:
     """Return which tasks a new run would execute, and why. The `options` are those of `Client.dry_run`."""
     workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
     check_run(workflow, **options)
     with connect(
-        workflow.directory, profile=profile, target=target, batch_options=batch_options, read_only=True
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, read_only=True
     ) as connection:
         definition = connection.client.upload_workflow(workflow, project=options.get("project"))
         options.setdefault("check_inputs", connection.check_inputs)

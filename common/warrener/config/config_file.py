@@ -327,6 +327,8 @@ def _format_value(key: str, value: object, base: Path) -> str:
     """Convert a TOML value to the text of an environment variable, and make the paths in it absolute."""
     if key in ("target_config", "overrides") and isinstance(value, dict):
         return json.dumps(value, default=str)
+    if key == "pilots" and isinstance(value, dict):
+        value = [f"{name}={item}" for name, item in value.items()]
     items = value if isinstance(value, list) else [value]
     if not all(isinstance(item, (str, int, float)) for item in items):
         raise ValueError("expected a string, a number, a boolean or a list; the only sections are [profiles.NAME]")

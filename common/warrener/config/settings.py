@@ -17,7 +17,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, Any, Literal, Self
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
 
 from pydantic import (
     AfterValidator,
@@ -29,6 +29,7 @@ from pydantic import (
 )
 
 from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
+from warrener.config.pilots import parse_pilots
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
@@ -43,6 +44,9 @@ from warrener.core.validation_messages import format_error_detail
 from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration
+
+if TYPE_CHECKING:
+    from warrener.targets.base import PilotConfig
 
 _HOST_PATTERN = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f]*:[0-9A-Fa-f:]+\])"
 _UI_LISTEN_URL = re.compile(rf"http://{_HOST_PATTERN}:(?P<port>[0-9]{{1,5}})")
@@ -108,6 +112,12 @@ class WorkerSettings(CommonSettings):
     """The name or path of Python 3.11 or newer on the hosts given by `WARRENER_OTHER_SITES`."""
     batch_options: str = ""
     """Additional command-line options for every batch submission, such as `--partition=long --account=chemistry`."""
+    pilots: str = ""
+    """The maximum number of pilot jobs, which are Slurm allocations that each run many tasks. The default is 0.
+
+    To size them too, write `max=4,cpus=32,memory=64GiB,gpus=1,time=2h,idle=1m` or some of these keys, or a table in
+    `warrener.toml`. Targets other than Slurm ignore this.
+    """
     overrides: str = ""
     """The `resources`, `target_options` and `timeout` that replace those of jobs, by task name or `*` pattern.
 
@@ -192,6 +202,15 @@ class WorkerSettings(CommonSettings):
         return parse_target_address(self.target)
 
     @property
+    def pilot_config(self) -> PilotConfig | None:
+        """The parts of `pilots`, or `None` if they are off or the target is not Slurm."""
+        if not (self.target_address.is_slurm and (fields := parse_pilots(self.pilots))):
+            return None
+        from warrener.targets.base import PilotConfig
+
+        return PilotConfig(**fields)
+
+    @property
     def site_urls(self) -> dict[str, str]:
         """The SSH URLs of the other sites, by site name."""
         return dict(entry.split("=", 1) for entry in self.other_sites)
@@ -263,6 +282,12 @@ class WorkerSettings(CommonSettings):
         if not isinstance(values, dict):
             raise ValueError("write a JSON object, or a table in warrener.toml")  # noqa: TRY004
         return json.dumps(values, sort_keys=True) if values else ""  # The name of a target depends on this text.
+
+    @field_validator("pilots")
+    @classmethod
+    def _validate_pilots(cls, text: str) -> str:
+        parse_pilots(text)
+        return text
 
     @field_validator("batch_options")
     @classmethod
@@ -733,7 +758,7 @@ def _format_problem(problem: Mapping[str, Any]) -> str:
 
 
 def _is_target_setting(name: str) -> bool:
-    others = ("account", "slots", "site_root", "orphan_after")
+    others = ("account", "slots", "site_root", "orphan_after", "pilots")
     return name in others or name.startswith(("target", "batch_", "ssh"))
 
 

@@ -46,6 +46,11 @@ class TargetAddress(NamedTuple):
         """Whether jobs are processes on the worker's host."""
         return self.type == LOCAL_TYPE
 
+    @property
+    def is_slurm(self) -> bool:
+        """Whether jobs go to Slurm, on this host or over SSH."""
+        return self.type in ("slurm", "slurm+ssh")
+
     def format_url(self) -> str:
         """Return the URL of a target that has a host."""
         user, port = self.user and f"{self.user}@", f":{self.port}" if self.port else ""
@@ -83,9 +88,11 @@ def list_registered_targets(state: Path) -> list[TargetAddress]:
     return found
 
 
-def describe_target(target: str, batch_options: str) -> str:
-    """Format a target and its batch options for messages, such as `slurm with --partition=long`."""
-    return f"{target} with {batch_options}" if batch_options else target
+def describe_target(target: str, batch_options: str, pilots: str) -> str:
+    """Format a target, its batch options and its pilots for messages, such as `slurm with --partition=long`."""
+    has_pilots = pilots not in ("", "0") and parse_target_address(target).is_slurm
+    options = f"{batch_options} --pilots {pilots}".strip() if has_pilots else batch_options
+    return f"{target} with {options}" if options else target
 
 
 def read_display_names(state: Path) -> dict[str, str]:
@@ -94,7 +101,9 @@ def read_display_names(state: Path) -> dict[str, str]:
     for path in (state / TARGETS_DIR).glob("*.json"):
         with suppress(OSError, ValueError, KeyError):
             values = json.loads(path.read_bytes())
-            names[path.stem] = describe_target(values["target"], values.get("batch_options", ""))
+            names[path.stem] = describe_target(
+                values["target"], values.get("batch_options", ""), values.get("pilots", "")
+            )
             address = parse_target_address(values["target"])
             names[values["worker"]] = address.host or address.type
     return names

@@ -182,6 +182,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         *,
         target: str | None = None,
         batch_options: str | None = None,
+        pilots: int | str | Mapping[str, object] | None = None,
         profile: str | None = None,
         jobs: int | None = None,
         force: bool | None = None,
@@ -195,6 +196,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         Args:
             target: Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST` or `kubernetes`.
             batch_options: Options for every submission to the batch system, such as `--partition=long`.
+            pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
             profile: The profile of `warrener.toml` to use.
             jobs: The maximum number of tasks that run at once.
             force: Whether to start a new run, and ignore cached results.
@@ -203,7 +205,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
                 work. Nothing is recorded.
         """
         given = {"target": target, "batch_options": batch_options, "profile": profile, "jobs": jobs, "force": force}
-        given |= {"check_inputs": check_inputs, "in_process": in_process}
+        given |= {"pilots": pilots, "check_inputs": check_inputs, "in_process": in_process}
         result: WorkflowFunction[P, R_co] = WorkflowFunction(self.function, self.settings)
         result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
         return result

@@ -13,7 +13,7 @@ from warrener.sdk.futures import find_runner
 from warrener.sdk.options import WORKER_OPTIONS, TaskOptions
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from typing import ParamSpec, Unpack
 
     P = ParamSpec("P")
@@ -32,6 +32,7 @@ class Executor(futures.Executor):
     Args:
         max_workers: The maximum number of calls that run at once. By default, only the target's slots limit it.
         batch_options: Options for every submission to the batch system, such as `--partition=long`.
+        pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
         profile: The profile of `warrener.toml` to use.
         **options: The options of `@task` for all calls, such as `cpus`, `memory`, `retries` and `cache`. `target` can
             be anything that `--target` accepts, such as `slurm+ssh://hpc`, and `name` is that of the run's workflow.
@@ -47,6 +48,7 @@ class Executor(futures.Executor):
         max_workers: int | None = None,
         *,
         batch_options: str | None = None,
+        pilots: int | str | Mapping[str, object] | None = None,
         profile: str | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
@@ -62,7 +64,7 @@ class Executor(futures.Executor):
                 'move the code under if __name__ == "__main__":'
             )
         create_run = import_module("warrener.client.executor_runs").ExecutorRun
-        self._run = create_run(options, max_workers, batch_options=batch_options, profile=profile)
+        self._run = create_run(options, max_workers, batch_options=batch_options, pilots=pilots, profile=profile)
         self._max_workers: int = self._run.parallelism  # Dask and other libraries read this.
 
     @property

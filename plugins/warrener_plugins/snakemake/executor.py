@@ -10,6 +10,7 @@ A third thread reports the results. That blocks while Snakemake updates its DAG,
 # Snakemake evaluates the annotations of the settings, so they must not be strings.
 
 import atexit
+import re
 import shlex
 import sys
 import threading
@@ -39,6 +40,9 @@ class ExecutorSettings(ExecutorSettingsBase):
     )
     batch_options: _OptionalText = field(
         default=None, metadata={"help": "Options for every submission to the batch system, such as --account=lab."}
+    )
+    pilots: _OptionalText = field(
+        default=None, metadata={"help": "Pack jobs into at most this many Slurm jobs, such as 4 or max=4,cpus=32."}
     )
     profile: _OptionalText = field(default=None, metadata={"help": "The profile of warrener.toml to use."})
     lease: int = field(
@@ -73,6 +77,7 @@ class Executor(RemoteExecutor):
             lease_s=settings.lease,
             target=settings.target,
             batch_options=settings.batch_options,
+            pilots=settings.pilots,
             profile=settings.profile,
             slots=workflow.resource_settings.nodes,
         )
@@ -167,5 +172,5 @@ class Executor(RemoteExecutor):
         try:
             return function(*args)
         except WarrenerError as error:
-            message = str(error).replace("--target", "--warrener-target").replace("--profile", "--warrener-profile")
-            raise WorkflowError(f"Warrener: {message.replace('--batch-options', '--warrener-batch-options')}") from None
+            message = re.sub("--(?=target|profile|batch-options|pilots)", "--warrener-", str(error))
+            raise WorkflowError(f"Warrener: {message}") from None

@@ -46,6 +46,10 @@ TargetOption = Annotated[
 BatchOptionsOption = Annotated[
     str | None, typer.Option(metavar="TEXT", help="Options for sbatch, such as '--partition=long --account=lab'.")
 ]
+PilotsOption = Annotated[
+    str | None,
+    typer.Option(metavar="N", help="Pack tasks into at most N Slurm jobs at a time. Also: max=4,cpus=32,time=2h."),
+]
 ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
 ReasonOption = Annotated[str, typer.Option(help="A reason to record.")]
 CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]

@@ -32,6 +32,7 @@ from warrener_services.cli.options import (
     EnvOption,
     JsonOption,
     ParamOption,
+    PilotsOption,
     ProfileOption,
     TargetOption,
 )
@@ -91,6 +92,7 @@ def run(
     ] = False,
     target: TargetOption = None,
     batch_options: BatchOptionsOption = None,
+    pilots: PilotsOption = None,
     profile: ProfileOption = None,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Show neither progress nor the tasks' output.")] = False,
     as_json: JsonOption = False,
@@ -149,7 +151,7 @@ def run(
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
     workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote, select=select)
     build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
-    options |= {"target": target, "batch_options": batch_options}
+    options |= {"target": target, "batch_options": batch_options, "pilots": pilots}
     if dry_run:
         _show_dry_run(workflow, profile, options, as_json=as_json)
         return

@@ -14,7 +14,7 @@ from warrener.core.errors import ConflictError, InvalidSettingsError
 from warrener.runtime.gc_tuning import begin_service_imports, end_service_imports
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import print_line
-from warrener_services.cli.options import BatchOptionsOption, ProfileOption, TargetOption, select_profile
+from warrener_services.cli.options import BatchOptionsOption, PilotsOption, ProfileOption, TargetOption, select_profile
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -60,6 +60,7 @@ def up(
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show the services' logs.")] = False,
     target: TargetOption = None,
     batch_options: BatchOptionsOption = None,
+    pilots: PilotsOption = None,
     profile: ProfileOption = None,
 ) -> None:
     """Start all services on this machine, in one process."""
@@ -73,7 +74,15 @@ def up(
 
     select_profile(profile)
     raise typer.Exit(
-        run_all_in_one(app or [], slots=slots, state=state, verbose=verbose, target=target, batch_options=batch_options)
+        run_all_in_one(
+            app or [],
+            slots=slots,
+            state=state,
+            verbose=verbose,
+            target=target,
+            batch_options=batch_options,
+            pilots=pilots,
+        )
     )
 
 

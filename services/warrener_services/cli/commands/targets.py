@@ -120,7 +120,7 @@ def _load_target_settings(name: str | None, profile: str | None) -> Settings:
     select_profile(profile)
     settings = read_settings(Settings)
     if "://" in (name or "") or (name in ("slurm", "kubernetes") and not settings.target_name):
-        return apply_target_flags(settings, name, None)
+        return apply_target_flags(settings, name)
     if name not in (None, own := settings.target_name or LOCAL_TARGET):
         raise InvalidRequestError(
             f"the current settings are for the target {own}, not {format_name(name or '')}; run this on the "

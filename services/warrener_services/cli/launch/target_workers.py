@@ -71,17 +71,17 @@ _BUSY_EXPIRY_S = 7 * 86_400.0
 def get_target_name(settings: Settings) -> str:
     """Return the name under which runs refer to the target of these settings, such as `slurm` or `hpc-3fa2c1d0`.
 
-    Each set of batch options and `target_config` has its own name, so that a run keeps them. A remote target's name
-    depends on the project, so that a copy of a project does not use the original's remote directory.
+    Each set of batch options, pilots and `target_config` has its own name, so that a run keeps them. A remote target's
+    name depends on the project, so that a copy of a project does not use the original's remote directory.
     """
     address = settings.target_address
     if settings.target_name:
         return settings.target_name
     label = re.sub("[^a-z0-9]+", "-", (address.host or address.type).lower())[:24].strip("-") or "target"
-    if label == settings.target and not (settings.batch_options or settings.target_config):
+    if label == settings.target and not (settings.batch_options or settings.target_config or settings.pilot_config):
         return label
     config = settings.target_config and settings.target_config + settings.storage
-    identity = [address, settings.batch_options + config, _get_project_id(settings)]
+    identity = [address, settings.batch_options + config, _get_project_id(settings), *(settings.pilot_config or ())]
     return f"{label}-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:8]}"
 
 
@@ -299,9 +299,7 @@ class TargetWorkers:
             return
         if name == _SLURM:
             try:
-                await self.add(
-                    {**apply_target_flags(self._settings, name, None).dump_target_settings(), "target_name": name}
-                )
+                await self.add({**apply_target_flags(self._settings, name).dump_target_settings(), "target_name": name})
             except InvalidSettingsError as error:
                 problem = str(error).rstrip(".")
             else:

@@ -30,6 +30,7 @@ from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import JOB_VARIABLE, load_configuration
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
+from warrener.config.target_address import describe_target
 from warrener.core import system
 from warrener.core.errors import (
     InvalidRequestError,
@@ -157,6 +158,7 @@ def run_all_in_one(
     verbose: bool,
     target: str | None,
     batch_options: str | None,
+    pilots: str | None,
 ) -> int:
     """Run `warrener up` until Ctrl-C, and return the exit code.
 
@@ -173,7 +175,8 @@ def run_all_in_one(
     settings = load_local_settings(
         slots, state, verbose=verbose, project=state.parent if state and is_project else None
     )
-    settings = apply_target_flags(settings, target, batch_options).model_copy(update={"slots": slots} if slots else {})
+    settings = apply_target_flags(settings, target, batch_options, pilots)
+    settings = settings.model_copy(update={"slots": slots} if slots else {})
     apps = load_apps(app)
     with _lock_state_dir(settings.state) as claim:
         if claim.follows_crash:
@@ -649,7 +652,7 @@ def format_banner(
 def _describe_job_target(settings: Settings) -> str:
     if settings.target_address.is_local:
         return "run on this machine"
-    return f"run on {settings.target}" + (f", with {settings.batch_options}" if settings.batch_options else "")
+    return f"run on {describe_target(settings.target, settings.batch_options, settings.pilots)}"
 
 
 def _format_functions(app: Worker) -> str:
