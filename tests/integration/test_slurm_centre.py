@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -204,7 +203,7 @@ async def test_jobs_may_request_exactly_the_time_limit(user) -> None:
 
 
 async def test_job_without_extra_time_is_stopped_early_for_its_checkpoint(user) -> None:
-    checkpoint = CheckpointConfig(signal.SIGUSR1, grace_s=900)
+    checkpoint = CheckpointConfig("USR1", grace_s=900)
     script = "trap 'echo saved; exit' USR1; sleep 5 & wait"  # It would finish within its whole timeout.
     job = await user.start(script, options={"partition": "deny"}, timeout_s=6, checkpoint=checkpoint)
     assert (await wait_for_end(user.target, job)).stop_reason == "timeout"

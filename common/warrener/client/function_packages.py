@@ -15,7 +15,6 @@ import inspect
 import json
 import os
 import re
-import socket
 import sys
 import sysconfig
 import time
@@ -162,7 +161,7 @@ class FunctionPackage:
         fingerprints[""] = self.fingerprint
         catalog = json.dumps({"fingerprints": fingerprints, "software": software or {}}, sort_keys=True).encode()
         files = self._files | {CATALOG_FILE: catalog} | (constants.files if constants else {})
-        return Upload.from_contents(files, python=f"{socket.gethostname()}:{sys.executable}")
+        return Upload.from_contents(files, python=f"{system.get_host_name()}:{sys.executable}")
 
 
 def _get_import_name(function: Function) -> str | None:

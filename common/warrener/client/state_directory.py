@@ -157,7 +157,7 @@ class ControlConnection:
     def send(self, **message: Any) -> None:
         """Send a message. If the other end has gone, the next `receive` reports that."""
         with suppress(OSError):
-            self.socket.sendall(json.dumps(message).encode() + b"\n", socket.MSG_NOSIGNAL)
+            self.socket.sendall(json.dumps(message).encode() + b"\n", system.MSG_NOSIGNAL)
 
     def receive(self, flags: int = 0) -> list[dict[str, Any]] | None:
         """Wait for data, and return the messages that it completes, or `None` if the other end has gone."""
@@ -313,7 +313,7 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
     while True:
         with explain_os_errors(state):
             is_locked, record, age_s = _inspect_lock(state)
-        if record and record.host != socket.gethostname() and (is_locked or age_s < _STALE_AFTER_S):
+        if record and record.host != system.get_host_name() and (is_locked or age_s < _STALE_AFTER_S):
             if record.mode == "embedded" and _stop_unreachable_server(state, record):
                 deadline_s = time.monotonic() + _DYING_TIMEOUT_S
                 continue
@@ -405,7 +405,7 @@ def claim_server(state: Path, mode: ServerMode, fingerprint: str = "") -> Server
         if previous := _read_record(lock_fd):
             _remove_socket_dir(previous)
         record = ServerRecord(
-            mode, socket.gethostname(), os.getpid(), create_socket_dir(), os.fstat(lock_fd).st_ino, fingerprint
+            mode, system.get_host_name(), os.getpid(), create_socket_dir(), os.fstat(lock_fd).st_ino, fingerprint
         )
         undo.callback(_remove_socket_dir, record)
         listener = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))

@@ -5,7 +5,6 @@ A preset is a set of defaults for an installation of a certain size. Environment
 
 from __future__ import annotations
 
-import platform
 import re
 from collections.abc import Mapping
 from datetime import timedelta
@@ -16,6 +15,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
 from warrener.config.transport_security import check_url
+from warrener.core import system
 from warrener.core.ids import NAME_RULE, is_valid_name
 from warrener.core.sizes import parse_size
 from warrener.scheduling.retries import PositiveDuration
@@ -86,7 +86,7 @@ def _normalize_host(name: str) -> str:
 
 
 def _get_default_host() -> str:
-    return _normalize_host(_normalize_host(platform.node())[:40])
+    return _normalize_host(_normalize_host(system.get_host_name())[:40])
 
 
 class CommonSettings(BaseModel):

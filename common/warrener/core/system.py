@@ -2,10 +2,14 @@
 
 Warrener has to run on every build of CPython and on the old kernels of clusters. A Python from conda-forge is compiled
 against an old C library, and lacks functions such as `pidfd_open`, `memfd_create` and `copy_file_range` even on a new
-kernel. Nothing here uses them, so every host runs the same code. proc(5) describes the files that are read.
+kernel. Nothing here uses them, so every Linux host runs the same code. proc(5) describes the files that are read.
+
+macOS takes the *portable path*, which uses POSIX and psutil. So that it can be tested, Linux takes it too if the proc
+file system has been moved to `/proc/portable`. Unlike a variable, that switch reaches every process. Only the few
+branches that name `darwin` need a Mac.
 
 Each job's runner imports this file as the top-level module `system`. It therefore imports nothing from warrener, and
-only those parts of the standard library that load quickly.
+on Linux only those parts of the standard library that load quickly.
 """
 
 from __future__ import annotations
@@ -19,13 +23,49 @@ import sys
 import time
 
 # pathlib and contextlib would take longer to import than all the rest.
-# ruff: noqa: PTH101, PTH110, PTH116, PTH208
+# ruff: noqa: PTH101, PTH110, PTH116, PTH208, SIM105
+# mypy: warn-unreachable=False, disable-error-code="redundant-expr"
 
-O_SEARCH = os.O_PATH
-"""The flag that opens a file or directory only to refer to it, which needs no permission to read it."""
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Literal, TypeVar
+
+    _T = TypeVar("_T")
+
+if sys.platform == "linux":
+    _IS_PORTABLE = os.path.exists("/proc/portable")
+else:
+    _IS_PORTABLE: Literal[True] = True
+_PROC = "/proc/portable" if _IS_PORTABLE else "/proc"
+"""Where Linux reads the values for which macOS has a call of its own."""
+if _IS_PORTABLE:
+    import resource
+    import subprocess
+
+    try:
+        import psutil
+    except ModuleNotFoundError:  # The helper of an SSH target does not bring it along.
+        raise ImportError(f"this host does not run Linux, so install psutil for {sys.executable}") from None
+    vars(psutil)["PROCFS_PATH"] = _PROC
+    os.umask(_UMASK := os.umask(0o077))
+
+O_SEARCH: int = os.O_RDONLY if _IS_PORTABLE else os.O_PATH
+"""The flag that opens a directory only to refer to it. On Linux, that needs no permission to read it."""
+MSG_NOSIGNAL: int = getattr(_socket, "MSG_NOSIGNAL", 0)
+MAX_SOCKET_PATH_BYTES = 103 if _IS_PORTABLE else 107
+MAX_OPEN_FILES = 10_240 if _IS_PORTABLE else 65_536
+"""A server's soft limit. Jobs inherit it, and some close every possible descriptor. macOS may refuse a higher one."""
+MAXRSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
+PYTHON_OPTIONS = ("-P",) if _IS_PORTABLE else ("-I", "-S")
+"""The options with which an interpreter loads no more than this module needs."""
+SUPPORTS_FORK_SERVERS = not _IS_PORTABLE
+"""The system libraries of macOS can crash after a fork, and its kernel can close a socket that is being passed on."""
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
-_prlimit, _Limits = _LIBC.prlimit, ctypes.c_ulong * 2  # Otherwise every forked command would create these again.
+if not _IS_PORTABLE:
+    _prlimit = _LIBC.prlimit  # Otherwise every forked command would create this and the next again.
+_Limits = ctypes.c_ulong * 2
 _SIGKILL = 9
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 1, 4, 15, 36
 _RLIMIT_LOCKS = 10
@@ -35,7 +75,11 @@ _SYS_IOPRIO_GET = {"x86_64": 252, "aarch64": 31, "ppc64le": 274}.get(os.uname().
 _PAGE_BYTES, _TICKS_PER_S = os.sysconf("SC_PAGE_SIZE"), os.sysconf("SC_CLK_TCK")
 _SHARED_MEMORY_PATHS = (b"/dev/zero", b"/dev/shm/", b"/SYSV", b"/memfd:")
 _HAS_CHILDREN_FILES = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+_WATCHDOG_SCRIPT = 'exec 3<&0; { read -r owner && { read -r _; kill -s KILL -- "$owner"; }; } <&3 &'
 _argument_addresses: list[int] = []
+_host_names: list[str] = []
+_orphan_markers: set[bytes] = set()
+_seen_descendants: set[psutil.Process] = set()
 _UNAVAILABLE = (FileNotFoundError, ProcessLookupError, PermissionError)
 """The errors for a process that has exited or belongs to another user."""
 
@@ -61,20 +105,65 @@ def _list_numbers(directory: str) -> list[int]:
         return []
 
 
+def _query(pid: int, read: Callable[[psutil.Process], _T], default: _T) -> _T:
+    """Return what psutil knows about a process, or a default if that is unavailable."""
+    try:
+        return read(psutil.Process(pid)) if pid else default
+    except (psutil.Error, *_UNAVAILABLE):
+        return default
+
+
+def _check_result(result: int) -> None:
+    if result != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _prctl(option: int, value: int | bytes) -> None:
+    if not _IS_PORTABLE:
+        _LIBC.prctl(option, value, 0, 0, 0)
+
+
 # ── The host ──
 
-BOOT_ID = _read("/proc/sys/kernel/random/boot_id").decode().strip()
+
+def _read_boot_id() -> str:
+    if sys.platform == "darwin":  # The time of the boot would change whenever the clock is set.
+        text, size = ctypes.create_string_buffer(64), ctypes.c_size_t(64)
+        _check_result(_LIBC.sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0)))
+        return text.value.decode()
+    return _read(f"{_PROC}/sys/kernel/random/boot_id").decode().strip()
+
+
+BOOT_ID = _read_boot_id()
 """A value that changes with every reboot."""
+
+
+def get_host_name() -> str:
+    """Return a name for this host that stays the same when it joins another network."""
+    if sys.platform == "darwin" and not _host_names:
+        done = subprocess.run(["/usr/sbin/scutil", "--get", "LocalHostName"], capture_output=True, check=False)
+        _host_names.append("" if done.returncode else os.fsdecode(done.stdout).strip())
+    return (_host_names[0] if _host_names else "") or _socket.gethostname()
+
+
+def has_display() -> bool:
+    """Return whether this process can open a window."""
+    return sys.platform == "darwin" or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
+
+
+def read_mounts() -> list[str]:
+    """Return the lines of proc_pid_mountinfo(5), which only Linux has."""
+    return [*map(os.fsdecode, _read("/proc/self/mountinfo").splitlines())]
 
 
 def get_uptime_s() -> float:
     """Return the seconds since the machine booted, including time spent suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(time.CLOCK_MONOTONIC if _IS_PORTABLE else time.CLOCK_BOOTTIME)
 
 
 def count_cpus() -> int:
     """Count the cores that this process may use, within its affinity mask and its Slurm allocation."""
-    cores = len(os.sched_getaffinity(0))
+    cores = (os.cpu_count() or 1) if _IS_PORTABLE else len(os.sched_getaffinity(0))
     return min(cores, _get_allocated("CPUS_ON_NODE") or cores)
 
 
@@ -102,7 +191,7 @@ def _get_allocated(name: str) -> int:
 
 def get_pid_namespace() -> int:
     """Return a number that is equal for the processes of this host that see the same process IDs."""
-    return os.stat("/proc/self/ns/pid").st_ino
+    return 0 if _IS_PORTABLE else os.stat("/proc/self/ns/pid").st_ino
 
 
 # ── Inspecting processes ──
@@ -135,6 +224,31 @@ class ProcessStatus:
         self.cpu_s = sum(map(int, fields[11:15])) / _TICKS_PER_S
         self.caught_signals = int(fields[31])
         self.masked_signals = int(fields[29]) | int(fields[30])
+        if _IS_PORTABLE:
+            _query(pid, self._read_portably, None)
+
+    def _read_portably(self, process: psutil.Process) -> None:
+        with process.oneshot():
+            self.parent, self.session = process.ppid(), os.getsid(process.pid)
+            self.started_s = get_uptime_s() - (time.time() - process.create_time())
+            # Unlike `create_time`, psutil's own identity of a process is not adjusted when the clock is set.
+            self.start_time, self.is_running = str(hash(process)), process.status() != psutil.STATUS_ZOMBIE
+            self.masked_signals, self.caught_signals = _read_signal_masks(process.pid)
+            try:
+                self.cpu_s, self.name = sum(process.cpu_times()[:4]), process.name()
+            except (OSError, SystemError):
+                pass  # See `read_environment`.
+
+
+def _read_signal_masks(pid: int) -> tuple[int, int]:
+    """Return the signals that a process ignores, and those that it catches."""
+    if sys.platform == "darwin":
+        name = (ctypes.c_int * 4)(1, 14, 1, pid)  # CTL_KERN, KERN_PROC and KERN_PROC_PID in <sys/sysctl.h>.
+        info, size = (ctypes.c_uint32 * 162)(), ctypes.c_size_t(648)
+        _LIBC.sysctl(name, 4, info, ctypes.byref(size), None, ctypes.c_size_t(0))
+        return info[58], info[59]  # `p_sigignore` and `p_sigcatch` in `struct kinfo_proc`.
+    ignored, caught = _read(f"{_PROC}/{pid}/stat").rpartition(b")")[2].split()[30:32] or (b"0", b"0")
+    return int(ignored), int(caught)
 
 
 def is_running(pid: int, start_time: str) -> bool:
@@ -145,7 +259,7 @@ def is_running(pid: int, start_time: str) -> bool:
 
 def list_pids() -> list[int]:
     """List the processes of this host."""
-    return _list_numbers("/proc")
+    return [*filter(None, psutil.pids())] if _IS_PORTABLE else _list_numbers("/proc")  # macOS has a process 0.
 
 
 def list_descendants(ancestor: int = 0) -> list[int]:
@@ -153,6 +267,8 @@ def list_descendants(ancestor: int = 0) -> list[int]:
 
     Processes that start or exit during the scan may be missed, so call this repeatedly.
     """
+    if _IS_PORTABLE:
+        return _scan_descendants(ancestor)
     # Not every kernel lists children. A scan of the whole host is too slow for every job on those that do.
     scanned: dict[int, list[int]] = {}
     for pid in () if _HAS_CHILDREN_FILES else list_pids():
@@ -165,6 +281,45 @@ def list_descendants(ancestor: int = 0) -> list[int]:
     return found[1:]
 
 
+def _scan_descendants(ancestor: int) -> list[int]:
+    root, tracks_orphans = ancestor or os.getpid(), not ancestor and bool(_orphan_markers)
+    children, orphans, started_s = dict[int, list[psutil.Process]](), [], psutil.Process().create_time() - 1
+
+    def add(process: psutil.Process) -> None:
+        if process.pid != root and process.status() != psutil.STATUS_ZOMBIE:
+            children.setdefault(process.ppid(), []).append(process)
+            if tracks_orphans and (
+                process in _seen_descendants
+                or os.getsid(process.pid) == root
+                or (process.create_time() >= started_s and _orphan_markers.intersection(read_environment(process.pid)))
+            ):
+                orphans.append(process)
+
+    for pid in list_pids():
+        _query(pid, add, None)
+    found = [*children.pop(root, ()), *sorted(orphans, key=psutil.Process.create_time)]
+    for process in found:
+        found += children.pop(process.pid, ())
+    if tracks_orphans:
+        _seen_descendants.clear()
+        _seen_descendants.update(found)
+    return [*dict.fromkeys(process.pid for process in found)]
+
+
+def track_orphans(env_marker: bytes) -> None:
+    """Make `list_descendants` include the orphans of this process even where `set_subreaper` has no effect.
+
+    These are the processes that are in its session, have been listed before, or have this `NAME=value` variable.
+    """
+    _orphan_markers.clear()
+    _orphan_markers.add(env_marker)
+
+
+def has_orphans() -> bool:
+    """Return whether this process, which has no children, still has descendants. See `track_orphans`."""
+    return _IS_PORTABLE and bool(list_descendants())
+
+
 def read_arguments(pid: int) -> list[bytes]:
     """Return the command line of a process, or nothing if it is unavailable."""
     return _read(f"/proc/{pid}/cmdline").split(b"\0")[:-1]
@@ -172,6 +327,12 @@ def read_arguments(pid: int) -> list[bytes]:
 
 def read_environment(pid: int) -> list[bytes]:
     """Return the `NAME=value` entries with which a process was started, or nothing if they are unavailable."""
+    if _IS_PORTABLE:
+        try:
+            variables = _query(pid, psutil.Process.environ, dict[str, str]())
+        except (OSError, SystemError):  # macOS has various errors for a process that is starting or exiting.
+            return []
+        return [os.fsencode(f"{name}={value}") for name, value in variables.items()]
     return _read(f"/proc/{pid}/environ").split(b"\0")[:-1]
 
 
@@ -192,17 +353,22 @@ def _read_counter(pid: int, file: str, name: bytes) -> int:
 
 def has_working_dir(pid: int, directory: os.PathLike[str]) -> bool:
     """Return whether a directory is the working directory of a process."""
+    path = _query(pid, psutil.Process.cwd, "") if _IS_PORTABLE else f"/proc/{pid}/cwd"
     try:
-        return os.path.samestat(os.stat(f"/proc/{pid}/cwd"), os.stat(directory))
+        return os.path.samestat(os.stat(path), os.stat(directory))
     except OSError:
         return False
 
 
 def has_file_open(pid: int, file: os.stat_result) -> bool:
     """Return whether a process that this user may inspect has a file open."""
-    for descriptor in _list_numbers(f"/proc/{pid}/fd"):
+    if _IS_PORTABLE:
+        paths = _query(pid, lambda process: [opened.path for opened in process.open_files()], list[str]())
+    else:
+        paths = [f"/proc/{pid}/fd/{descriptor}" for descriptor in _list_numbers(f"/proc/{pid}/fd")]
+    for path in paths:
         try:
-            if os.path.samestat(os.stat(f"/proc/{pid}/fd/{descriptor}"), file):
+            if os.path.samestat(os.stat(path), file):
                 return True
         except OSError:
             pass  # The descriptor has just been closed.
@@ -224,6 +390,8 @@ def find_lock_holder(file: os.stat_result) -> int | None:
 
 def read_resident_bytes(pid: int) -> int:
     """Return the resident set size of a process, or 0. It includes mapped files, and pages that others share."""
+    if _IS_PORTABLE:
+        return _query(pid, lambda process: int(process.memory_info().rss), 0)
     pages = _read(f"/proc/{pid}/statm").split()
     return int(pages[1]) * _PAGE_BYTES if pages else 0
 
@@ -238,12 +406,14 @@ def measure_memory_bytes(pids: list[int]) -> int:
 
     As in a cgroup, a page that they share counts once. Mapped files do not count, because the kernel can evict them.
     """
+    if sys.platform == "darwin":
+        return sum(map(_read_footprint_bytes, pids))
     total_kib = 0
     for pid in pids:
-        if _read(f"/proc/{pid}/statm") == _read(f"/proc/{ProcessStatus(pid).parent}/statm"):
+        if _read(f"{_PROC}/{pid}/statm") == _read(f"{_PROC}/{ProcessStatus(pid).parent}/statm"):
             continue  # Between vfork and exec, a child reports its parent's memory as its own.
         is_shared_memory, share_kib = False, 0
-        for line in _read(f"/proc/{pid}/smaps").splitlines():
+        for line in _read(f"{_PROC}/{pid}/smaps").splitlines():
             if line.startswith(b"Pss:"):
                 share_kib = int(line.split()[1])
             elif line.startswith(b"Anonymous:"):
@@ -251,6 +421,13 @@ def measure_memory_bytes(pids: list[int]) -> int:
             elif not line[:1].isupper():  # A mapping starts with its address, and ends with its path.
                 is_shared_memory = line[line.find(b"/") :].startswith(_SHARED_MEMORY_PATHS)
     return total_kib * 1024
+
+
+def _read_footprint_bytes(pid: int) -> int:
+    """Return the memory of a process as the Activity Monitor of macOS shows it."""
+    usage = (ctypes.c_uint64 * 12)()
+    _LIBC.proc_pid_rusage(pid, 0, usage)
+    return int(usage[9])  # `ri_phys_footprint` in `struct rusage_info_v0` of <sys/resource.h>.
 
 
 def find_memory_cgroup(pid: int) -> str:
@@ -275,34 +452,49 @@ def set_oom_score(score: bytes) -> None:
 
 
 # ── Controlling processes ──
+# The portable path has no subreapers, parent-death signals, markers or titles, so setting them does nothing.
 
 
 def set_subreaper(*, enabled: bool) -> None:
     """Choose whether orphaned descendants become children of this process."""
-    _LIBC.prctl(_PR_SET_CHILD_SUBREAPER, int(enabled), 0, 0, 0)
+    _prctl(_PR_SET_CHILD_SUBREAPER, int(enabled))
 
 
 def set_inspectable(*, enabled: bool) -> None:
     """Choose whether other processes of the same user can read this one's memory and descriptors."""
-    _LIBC.prctl(_PR_SET_DUMPABLE, int(enabled), 0, 0, 0)
+    _prctl(_PR_SET_DUMPABLE, int(enabled))
 
 
 def exit_with_parent() -> None:
     """Make the kernel kill this process when its parent dies."""
-    _LIBC.prctl(_PR_SET_PDEATHSIG, _SIGKILL, 0, 0, 0)
+    _prctl(_PR_SET_PDEATHSIG, _SIGKILL)
 
 
 def open_kill_pipe() -> tuple[int, int]:
-    """Return a pipe that makes the kernel kill the process group that owns it (see F_SETOWN) when this process dies.
+    """Return a pipe that kills its owner (see `set_kill_pipe_owner`) when it is closed, or when this process dies.
 
     `exit_with_parent` alone would not reach the command's children. With O_ASYNC, closing one end of a pipe sends a
-    signal to the owner of the other end. Both ends are prepared, because either may be closed first.
+    signal to the owner of the other end. Both ends are prepared, because either may be closed first. On the
+    portable path, a shell outside this process's session waits for the end of the pipe.
     """
     ends = os.pipe()
+    if _IS_PORTABLE:
+        watchdog = ["/bin/sh", "-c", _WATCHDOG_SCRIPT]
+        subprocess.run(watchdog, stdin=ends[0], cwd="/", env={}, start_new_session=True, check=True)  # noqa: S603
+        return ends
     for end in ends:
         fcntl.fcntl(end, fcntl.F_SETSIG, _SIGKILL)
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
     return ends
+
+
+def set_kill_pipe_owner(ends: tuple[int, ...], pid: int) -> None:
+    """Choose the process that a pipe from `open_kill_pipe` kills, or the process group if `pid` is negative."""
+    if _IS_PORTABLE:
+        os.write(ends[1], b"%d\n" % pid)
+        return
+    for end in ends:
+        fcntl.fcntl(end, fcntl.F_SETOWN, pid)
 
 
 def set_process_marker(pid: int, marker: int) -> None:
@@ -311,6 +503,8 @@ def set_process_marker(pid: int, marker: int) -> None:
     The number is the soft RLIMIT_LOCKS, which Linux does not enforce. Nothing happens if the hard limit is lower.
     PID 0 means this process.
     """
+    if _IS_PORTABLE:
+        return
     limits = _read_lock_limits(0)
     limits[0] = marker
     _prlimit(pid, _RLIMIT_LOCKS, limits, None)
@@ -318,7 +512,7 @@ def set_process_marker(pid: int, marker: int) -> None:
 
 def has_process_marker(pid: int, marker: int) -> bool:
     """Return whether a process has a number from `set_process_marker`, which must not be 0."""
-    return bool(marker and _read_lock_limits(pid)[0] == marker)
+    return not _IS_PORTABLE and bool(marker and _read_lock_limits(pid)[0] == marker)
 
 
 def _read_lock_limits(pid: int) -> ctypes.Array[ctypes.c_ulong]:
@@ -329,6 +523,9 @@ def _read_lock_limits(pid: int) -> ctypes.Array[ctypes.c_ulong]:
 
 def read_inherited_settings(session_files: tuple[str, ...] = ("autogroup",)) -> list[object]:
     """Return the settings of this process that another process can change, and that a child would inherit."""
+    if _IS_PORTABLE:
+        limits = [resource.getrlimit(kind) for name, kind in vars(resource).items() if name.startswith("RLIMIT_")]
+        return [*limits, os.getpriority(os.PRIO_PROCESS, 0)]
     files = ("limits", "cgroup", "oom_score_adj", *session_files, "coredump_filter", "timerslack_ns")
     return [
         *(_read(f"/proc/self/{name}") for name in files),
@@ -341,6 +538,9 @@ def read_inherited_settings(session_files: tuple[str, ...] = ("autogroup",)) -> 
 
 def read_process_context() -> list[object]:
     """Return what a child in a new session would inherit, apart from the environment variables and open files."""
+    if _IS_PORTABLE:
+        directory = _query(os.getpid(), psutil.Process.cwd, ""), os.stat(".").st_ino
+        return [get_umask(), os.geteuid(), os.getegid(), sorted(os.getgroups()), directory, *read_inherited_settings()]
     fields = (b"Umask", b"Uid", b"Gid", b"Groups", b"Cap", b"NoNewPrivs", b"Seccomp", b"Cpus_allowed", b"Mems_allowed")
     links = [f"/proc/self/{name}" for name in ("cwd", "root", "ns/mnt", "ns/net", "ns/pid", "ns/user")]
     return [
@@ -352,7 +552,9 @@ def read_process_context() -> list[object]:
 
 def set_process_title(title: bytes) -> None:
     """Replace the process name and the command line that `ps` shows."""
-    _LIBC.prctl(_PR_SET_NAME, title.partition(b" ")[0], 0, 0, 0)
+    if _IS_PORTABLE:
+        return
+    _prctl(_PR_SET_NAME, title.partition(b" ")[0])
     if not _argument_addresses:
         _argument_addresses.extend(map(int, _read("/proc/self/stat").rpartition(b")")[2].split()[45:47]))
     start, end = _argument_addresses
@@ -361,6 +563,27 @@ def set_process_title(title: bytes) -> None:
 
 
 # ── Files, pipes and sockets ──
+
+
+def get_umask() -> int:
+    """Return the process's umask. `os.umask` would change it for a moment, while other threads create files."""
+    if _IS_PORTABLE:
+        return _UMASK
+    return int((_read("/proc/self/status").partition(b"Umask:")[2] or b"022").split()[0], 8)
+
+
+def close_descriptors(first: int) -> None:
+    """Close all file descriptors from a number on."""
+    # macOS tries each number in the range, and its limit may be infinite.
+    os.closerange(first, max(_list_numbers("/dev/fd")) + 1 if _IS_PORTABLE else os.sysconf("SC_OPEN_MAX"))
+
+
+def read_extended_attribute(path: os.PathLike[str], name: str) -> bytes:
+    """Return an extended attribute of a file, or nothing if it is unavailable."""
+    try:
+        return b"" if _IS_PORTABLE else os.getxattr(path, name)
+    except OSError:
+        return b""
 
 
 def flush_c_streams() -> None:
@@ -401,19 +624,38 @@ def link_open_file(file: int, name: str, dir_fd: int) -> None:
     os.link(f"/proc/self/fd/{file}", name, dst_dir_fd=dir_fd, follow_symlinks=True)
 
 
-def chmod_open_file(file: int, mode: int) -> None:
-    """Set the permissions of a file that was opened with `O_SEARCH`. Raises `OSError` on failure."""
-    os.chmod(f"/proc/self/fd/{file}", mode)
+def chmod_directory(name: str, mode: int, dir_fd: int) -> None:
+    """Set the permissions of a directory, without following a symbolic link. Raises `OSError` on failure."""
+    if _IS_PORTABLE:
+        os.chmod(name, mode, dir_fd=dir_fd, follow_symlinks=False)  # Old C libraries for Linux cannot do this.
+        return
+    handle = os.open(name, O_SEARCH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=dir_fd)
+    try:
+        os.chmod(f"/proc/self/fd/{handle}", mode)
+    finally:
+        os.close(handle)
 
 
 def allocate_space(file: int, size_bytes: int) -> None:
-    """Make an open file occupy disk space. Raises `OSError` on failure."""
+    """Make an empty, open file occupy disk space. Raises `OSError` on failure."""
+    if _IS_PORTABLE:
+        with open(file, "wb", closefd=False) as stream:
+            stream.write(bytes(size_bytes))
+        return
     os.posix_fallocate(file, 0, size_bytes)
 
 
 def sync_data(file: int) -> None:
     """Flush the content of an open file to disk, but not necessarily its times. Raises `OSError` on failure."""
-    os.fdatasync(file)
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(file, fcntl.F_FULLFSYNC)  # `fsync` leaves the data in the drive's cache.
+        except OSError:  # Not every file system supports it.
+            os.fsync(file)
+    elif _IS_PORTABLE:
+        os.fsync(file)
+    else:
+        os.fdatasync(file)
 
 
 def sync_filesystem(dir_fd: int) -> None:
@@ -422,12 +664,17 @@ def sync_filesystem(dir_fd: int) -> None:
     Raises:
         OSError: If syncfs(2) fails.
     """
-    if _LIBC.syncfs(dir_fd) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    if sys.platform != "darwin":
+        _check_result(_LIBC.syncfs(dir_fd))
+    elif _LIBC.fsync_volume_np(dir_fd, 3) != 0:  # SYNC_VOLUME_FULLSYNC and SYNC_VOLUME_WAIT in <unistd.h>.
+        os.sync()
+        sync_data(dir_fd)
 
 
 def try_reflink(source: int, target: int) -> bool:
     """Make an open file share the blocks of another until either is modified, and return whether that is supported."""
+    if _IS_PORTABLE:
+        return False
     try:
         fcntl.ioctl(target, _FICLONE, source)
     except OSError:
@@ -437,18 +684,18 @@ def try_reflink(source: int, target: int) -> bool:
 
 def watch_opening(paths: list[bytes]) -> int | None:
     """Return a descriptor that becomes readable when any process opens one of some files, if that can be observed."""
+    if _IS_PORTABLE:
+        return None
     events: int = _LIBC.inotify_init1(os.O_CLOEXEC)
     return events if max(_LIBC.inotify_add_watch(events, path, _IN_OPEN) for path in paths) >= 0 else None
 
 
-def create_message_sockets() -> tuple[int, int]:
-    """Return the descriptors of two connected sockets that preserve the boundaries of messages."""
-    one, other = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
-    return one.detach(), other.detach()
-
-
 def get_peer_user(connection: _socket.socket) -> int:
     """Return the ID of the user at the other end of a Unix socket."""
+    if sys.platform == "darwin":
+        user, group = ctypes.c_uint32(), ctypes.c_uint32()
+        _check_result(_LIBC.getpeereid(connection.fileno(), ctypes.byref(user), ctypes.byref(group)))
+        return user.value
     return int.from_bytes(connection.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)[4:8], sys.byteorder)
 
 
@@ -471,6 +718,8 @@ def find_local_peer_user(client: tuple[str, int], server: tuple[str, int]) -> in
         The user's ID, or `None` if the client is on another host or has closed its socket, or if the kernel does not
         provide this information.
     """
+    if _IS_PORTABLE:
+        return None
     import ipaddress
     import socket
     import struct

@@ -217,6 +217,7 @@ def configure_connections(engine: Engine) -> None:
             connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
         _enable_wal(connection)
         connection.execute("PRAGMA synchronous = FULL")
+        connection.execute("PRAGMA fullfsync = ON")  # On macOS, a plain sync leaves data in the drive's cache.
 
 
 def _run_in_transaction(connection: Connection, work: Callable[[Connection], T], mode: TransactionMode) -> T:

@@ -27,7 +27,6 @@ TRASH_PREFIX: Final = ".trash-"
 """The name prefix of entries that have been moved to the trash."""
 _MAX_DEPTH: Final = 100
 """The maximum depth that is measured. A job could nest directories deeply enough to exhaust file descriptors."""
-_PATH_HANDLE_FLAGS: Final = system.O_SEARCH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _OWNER_RWX: Final = 0o700
 _MAX_OPEN_LEVELS: Final = 4
 
@@ -160,8 +159,7 @@ def _try_unlink(dir_fd: int, name: str) -> bool:
 
 def _open_for_removal(parent_fd: int, name: str) -> Descriptor:
     """Give the owner full permissions on a directory, and open it. Raises `OSError` for a symlink."""
-    with Descriptor(os.open(name, _PATH_HANDLE_FLAGS, dir_fd=parent_fd)) as handle:
-        if os.fstat(handle).st_mode & _OWNER_RWX != _OWNER_RWX:
-            with suppress(OSError):  # Another user owns the directory. Its current permissions may be sufficient.
-                system.chmod_open_file(handle, _OWNER_RWX)
-        return open_directory(".", parent_fd=handle)
+    if os.lstat(name, dir_fd=parent_fd).st_mode & _OWNER_RWX != _OWNER_RWX:
+        with suppress(OSError):  # Another user owns the directory. Its current permissions may be sufficient.
+            system.chmod_directory(name, _OWNER_RWX, parent_fd)
+    return open_directory(name, parent_fd=parent_fd)

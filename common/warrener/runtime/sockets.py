@@ -17,10 +17,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.system import MAX_SOCKET_PATH_BYTES
 
 _BACKLOG = 128
-MAX_PATH_BYTES = 107
-"""The maximum length of a Unix socket path on Linux (see `sockaddr_un`)."""
 
 
 class AddressInUseError(InvalidSettingsError):
@@ -44,9 +43,9 @@ def open_unix_socket(path: Path, *, setting: str, listener: str) -> Iterator[soc
         raise InvalidSettingsError(
             f"{setting}: unix:{path} is not an absolute path; use unix:/path/to/socket or http://127.0.0.1:port"
         )
-    if len(os.fsencode(path)) > MAX_PATH_BYTES:
+    if len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
         raise InvalidSettingsError(
-            f"{setting}: the socket path {path} is longer than the system's limit of {MAX_PATH_BYTES} bytes; "
+            f"{setting}: the socket path {path} is longer than the system's limit of {MAX_SOCKET_PATH_BYTES} bytes; "
             f"choose a shorter WARRENER_STATE or {setting}"
         )
     _remove_stale_socket(path, setting, listener)

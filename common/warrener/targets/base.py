@@ -57,12 +57,13 @@ class CheckpointConfig(NamedTuple):
     """How a job is requested to save its state.
 
     Attributes:
-        signal: The signal that is sent to the main command, periodically and when its timeout expires.
+        signal: The signal that is sent to the main command, periodically and when its timeout expires. It is a name
+            such as `USR1`, because the numbers differ between macOS and Linux.
         grace_s: How long the command has to save its state after the timeout, before it is killed.
         interval_s: The time between periodic signals, or `None` to send none.
     """
 
-    signal: int
+    signal: str
     grace_s: float
     interval_s: float | None = None
 

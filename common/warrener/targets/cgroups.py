@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from warrener.core import system
 from warrener.targets.base import JobResources
 
 _PERIOD_US: Final = 100_000
@@ -86,7 +87,7 @@ def find_cgroups(name: str) -> CgroupManager | None:
 def _read_cgroup_mounts() -> dict[str, Path]:
     """Return the mount point of each controller's hierarchy. The key of the v2 hierarchy is the empty string."""
     found: dict[str, Path] = {}
-    for line in Path("/proc/self/mountinfo").read_text(encoding="utf-8", errors="surrogateescape").splitlines():
+    for line in system.read_mounts():
         before, _, after = line.partition(" - ")
         kind, _, options = after.split(" ", 2)
         if kind in ("cgroup", "cgroup2"):
@@ -111,10 +112,7 @@ def _find_delegated_cgroup(mount: Path) -> Path | None:
         (line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::/")), "/"
     )
     parent = (mount / own.strip("/")).parent
-    try:
-        marked = os.getxattr(parent, "user.delegate") == b"1"
-    except OSError:
-        return None
+    marked = system.read_extended_attribute(parent, "user.delegate") == b"1"
     return parent if marked and parent.is_relative_to(mount) else None
 
 

@@ -24,7 +24,6 @@ this shell is what stops the container.
 
 from __future__ import annotations
 
-import fcntl
 import glob
 import json
 import os
@@ -308,8 +307,7 @@ class Container:
                 if system.read_arguments(pid) == argv and system.read_user(pid) == os.getuid():
                     self.shell, self._shell_start_time = pid, system.ProcessStatus(pid).start_time
                     self._kill_pipe = system.open_kill_pipe()
-                    for end in self._kill_pipe:
-                        fcntl.fcntl(end, fcntl.F_SETOWN, self.shell)
+                    system.set_kill_pipe_owner(self._kill_pipe, self.shell)
                     return
 
     def list_processes(self) -> list[int]:

@@ -1,6 +1,6 @@
 """The fork server: a small process that runs next to each worker and forks the runners of its jobs.
 
-    python -I -S fork_server.py <attempts directory>
+    python -I -S fork_server.py <attempts directory> [--runner]
 
 Forking takes a tenth of the time of starting a new interpreter. The server is single-threaded and holds no job state.
 It may die at any time: its runners keep running, and the worker starts a new server. Python functions have further
@@ -10,6 +10,9 @@ Its standard input is a socket. Each message contains a further socket, which co
 worker sends the runner an attempt directory and a descriptor with the job's secrets. The runner replies with its
 process record once it has claimed the attempt. When the job has ended, the runner either sends the exit report and
 waits for another attempt, or exits. The server and idle runners exit when the worker closes their sockets.
+
+The sockets are streams. A read never continues past a descriptor, which separates the requests. Each reply is a line.
+Without `system.SUPPORTS_FORK_SERVERS`, the worker starts each runner with `--runner`, and its socket as standard input.
 
 A runner takes another attempt only if the last one cannot affect it. It exits instead if
 
@@ -51,7 +54,7 @@ MAX_REUSABLE_SPEC_BYTES = 256 * 1024  # The kernel includes the runner's peak me
 def receive(sock: _socket.socket) -> tuple[bytes, int] | None:
     """Return the next message and the descriptor that came with it, or `None` if the worker has closed the socket."""
     try:
-        message, sent, _, _ = sock.recvmsg(MAX_PATH_BYTES, _socket.CMSG_SPACE(4), _socket.MSG_CMSG_CLOEXEC)
+        message, sent, _, _ = sock.recvmsg(MAX_PATH_BYTES, _socket.CMSG_SPACE(4))
     except ConnectionResetError:
         return None
     return (message, int.from_bytes(sent[0][2], sys.byteorder)) if message else None
@@ -75,7 +78,7 @@ def become_runner(worker_fd: int, is_current: Callable[[], bool]) -> None:
         os.setsid()
         os.dup2(worker_fd, WORKER_FD)
         os.set_inheritable(WORKER_FD, False)
-        os.closerange(WORKER_FD + 1, os.sysconf("SC_OPEN_MAX"))
+        system.close_descriptors(WORKER_FD + 1)
         runner.redirect_to_null(0, 1, 2)
         run_attempts(_socket.socket(fileno=WORKER_FD), is_current)
     finally:
@@ -140,4 +143,8 @@ def main(attempts: str, idle_timeout_s: float | None = None, is_current: Callabl
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    if "--runner" not in sys.argv:
+        main(sys.argv[1])
+    elif os.fork() == 0:  # The leader of a process group cannot start a session.
+        os.chdir("/")
+        become_runner(0, lambda: True)

@@ -84,7 +84,7 @@ async def run_command(
             return HostCommandResult(None)
         finally:
             if process.returncode is None:
-                with contextlib.suppress(ProcessLookupError):
+                with contextlib.suppress(ProcessLookupError, PermissionError):
                     # Kill the whole group, because the command may be a site-specific wrapper script.
                     os.killpg(process.pid, signal.SIGKILL)
                 try:

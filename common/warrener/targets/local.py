@@ -114,7 +114,7 @@ class RunnerPool:
                 socket.send_fds(connection, *message)
                 return connection
             connection.close()
-        connection, runner_end = (socket.socket(fileno=end) for end in system.create_message_sockets())
+        connection, runner_end = socket.socketpair()
         with runner_end:
             try:
                 connection.setblocking(False)
@@ -133,6 +133,9 @@ class RunnerPool:
         self._idle.append(connection)
 
     def _fork(self, runner_end: socket.socket) -> None:
+        if not system.SUPPORTS_FORK_SERVERS:
+            self._spawn(runner_end, "--runner")
+            return
         message = [b"fork"], [runner_end.fileno()]
         if self._socket is not None:
             # These errors mean that the server has exited.
@@ -174,27 +177,31 @@ class RunnerPool:
             self._socket = None
 
     def _spawn_server(self) -> socket.socket:
-        self._reap()
-        command = self._command or (sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(self._attempts))
-        parent_socket, child_socket = (socket.socket(fileno=end) for end in system.create_message_sockets())
+        parent_socket, child_socket = socket.socketpair()
         weakref.finalize(self, parent_socket.close)
         with child_socket:
             parent_socket.setblocking(False)
-            pid = os.posix_spawn(
-                shutil.which(command[0], path=self._env.get("PATH")) or command[0],
-                [*command],
-                self._env,
-                file_actions=[
-                    (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),
-                    (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
-                    *self._errors,
-                ],
-                setpgroup=0,  # This keeps the terminal's signals away. Each runner starts its own session.
-                setsigmask=[],
-                setsigdef=[signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGCHLD],
-            )
-        self._pids.add(pid)
+            self._spawn(child_socket)
         return parent_socket
+
+    def _spawn(self, child_socket: socket.socket, *options: str) -> None:
+        self._reap()
+        script = (str(FORK_SERVER_SCRIPT), str(self._attempts), *options)
+        command = self._command or (sys.executable, *system.PYTHON_OPTIONS, *script)
+        pid = os.posix_spawn(
+            shutil.which(command[0], path=self._env.get("PATH")) or command[0],
+            [*command],
+            self._env,
+            file_actions=[
+                (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),
+                (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+                *self._errors,
+            ],
+            setpgroup=0,  # This keeps the terminal's signals away. Each runner starts its own session.
+            setsigmask=[],
+            setsigdef=[signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGCHLD],
+        )
+        self._pids.add(pid)
 
     def _reap(self) -> None:
         for pid in tuple(self._pids):
@@ -223,7 +230,8 @@ async def _receive(connection: socket.socket) -> bytes:
     while True:
         await wait_readable(connection.fileno())
         with contextlib.suppress(ConnectionResetError):  # The request was never read, but an error message may follow.
-            return connection.recv(_MAX_MESSAGE_BYTES)
+            waiting = connection.recv(_MAX_MESSAGE_BYTES, socket.MSG_PEEK)
+            return connection.recv(waiting.find(b"\n") + 1 or len(waiting))
 
 
 _MAX_MESSAGE_BYTES = 16 * 1024
@@ -435,7 +443,7 @@ class LocalTarget:
 
     async def _choose_pool(self, job: Job) -> RunnerPool:
         """Return the pool whose server has the job's libraries, or else the one that executes commands."""
-        if job.preload is None:
+        if job.preload is None or not system.SUPPORTS_FORK_SERVERS:
             return self._runner_pool
         env = {name: value for name, value in job.env.items() if not name.startswith(_ATTEMPT_PREFIXES)}
         env["SHLVL"] = env.get("SHLVL", "").lstrip("0") or "1"  # Otherwise bash would run ~/.bashrc for the socket.

@@ -28,7 +28,8 @@ result of a long run. The job's result file is always synced before the exit rep
 **Cleanup.** The runner is a child subreaper. Every process that the command starts remains its descendant, however
 often it forks or creates sessions, so nothing is left once the runner has no children. If the runner itself is killed,
 the kernel kills the command and its process group (see `system.open_kill_pipe`), and whoever is waiting for the attempt
-kills the remaining processes. They are recognized by an inherited marker (see `system.set_process_marker`).
+kills the remaining processes. They are recognized by an inherited marker (see `system.set_process_marker`). macOS
+has no subreapers, so the runner searches for the command's processes there (see `system.track_orphans`).
 
 **Steps.** A job may have a `before` command and an `after` command in addition to the main one. The runner executes
 these steps in order, and a stop request or an expired lease ends all of them. When a step ends, all of its processes
@@ -52,7 +53,6 @@ does not count the time during which the machine is suspended, whereas the lease
 
 from __future__ import annotations
 
-import fcntl
 import os
 import resource
 import select
@@ -226,7 +226,7 @@ class ResourceUsageMonitor:
 
     def add_process(self, used: resource.struct_rusage) -> None:
         """Count the usage of a process that has exited, which includes that of the children that it waited for."""
-        self._peak_bytes = max(self._peak_bytes, used.ru_maxrss * 1024)
+        self._peak_bytes = max(self._peak_bytes, used.ru_maxrss * system.MAXRSS_UNIT_BYTES)
         self._cpu_s += used.ru_utime + used.ru_stime
         self._read_bytes += used.ru_inblock * 512
         self._written_bytes += used.ru_oublock * 512
@@ -369,7 +369,7 @@ class JobRunner:
         # The checkpoint signal, the time allowed for the final checkpoint, and the optional interval.
         checkpoint = spec["checkpoint"][0].split() if "checkpoint" in spec else []
         self._checkpoint_signal, self._checkpoint_grace_s = (
-            (int(checkpoint[0]), float(checkpoint[1])) if checkpoint else (0, 0.0)
+            (int(getattr(signal, f"SIG{checkpoint[0].decode()}")), float(checkpoint[1])) if checkpoint else (0, 0.0)
         )
         self._checkpoint_interval_s = float(checkpoint[2]) if len(checkpoint) > 2 else None  # noqa: PLR2004
         self._checkpoint_at: float | None = None
@@ -554,6 +554,7 @@ class JobRunner:
         """Start the current step's command, with the given descriptors as its stdout and stderr."""
         error_read_fd, error_write_fd = os.pipe()
         self._kill_pipe = system.open_kill_pipe()
+        system.track_orphans(b"WARRENER_OUTPUT=" + self._env.get(b"WARRENER_OUTPUT", b""))
         runner = os.getpid()
         # Block signals until the child has reset the runner's handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED_SIGNALS)
@@ -568,8 +569,7 @@ class JobRunner:
         step = b"start"
         try:
             os.setpgid(0, 0)
-            for end in self._kill_pipe:
-                fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
+            system.set_kill_pipe_owner(self._kill_pipe, -os.getpid())
             system.exit_with_parent()
             if os.getppid() != runner:  # The runner died before that took effect.
                 os._exit(127)
@@ -733,7 +733,7 @@ class JobRunner:
                 if pid == self._command:
                     self._status, self._ended = status, time.monotonic()
         except ChildProcessError:
-            self._no_children = True
+            self._no_children = self._no_children or not system.has_orphans()
 
     def _kill_all(self) -> None:
         """Kill all descendants and wait until they have exited.

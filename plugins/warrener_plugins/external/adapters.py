@@ -253,7 +253,7 @@ class ScriptJobAdapter(ExternalJobAdapter):
             try:
                 code = await process.wait()
             except asyncio.CancelledError:
-                with suppress(ProcessLookupError):
+                with suppress(ProcessLookupError, PermissionError):
                     os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
                 raise

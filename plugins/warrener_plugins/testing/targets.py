@@ -642,9 +642,7 @@ class TargetTestSuite(_JobFixtures):
 
     async def test_job_can_write_checkpoint_on_timeout(self, target: Target, job: JobFactory) -> None:
         script = shell(f"trap 'echo saved; exit 85' USR1; {_LOOP_FOREVER}")
-        started = await start_job(
-            target, job(*script, checkpoint=CheckpointConfig(signal.SIGUSR1.value, 60.0), timeout_s=0.4)
-        )
+        started = await start_job(target, job(*script, checkpoint=CheckpointConfig("USR1", 60.0), timeout_s=0.4))
         ended = await _wait_for_result(target, started)
         assert (ended.exit_code, ended.stop_reason) == (85, "timeout")
         assert (await read_output(target, started))["both"] == "saved\n"
@@ -654,7 +652,7 @@ class TargetTestSuite(_JobFixtures):
             target,
             job(
                 *shell(f"trap '' USR1; {_LOOP_FOREVER}"),
-                checkpoint=CheckpointConfig(signal.SIGUSR1.value, 0.3),
+                checkpoint=CheckpointConfig("USR1", 0.3),
                 timeout_s=0.3,
             ),
         )
@@ -663,7 +661,7 @@ class TargetTestSuite(_JobFixtures):
 
     async def test_checkpoint_signal_is_sent_periodically(self, target: Target, job: JobFactory) -> None:
         script = shell("trap 'n=x$n; echo $n' USR1; while test \"$n\" != xxx; do sleep 0.02; done")
-        started = await start_job(target, job(*script, checkpoint=CheckpointConfig(signal.SIGUSR1.value, 1.0, 0.2)))
+        started = await start_job(target, job(*script, checkpoint=CheckpointConfig("USR1", 1.0, 0.2)))
         assert (await _wait_for_result(target, started)).exit_code == 0
         assert (await read_output(target, started))["both"] == "x\nxx\nxxx\n"
 

@@ -8,6 +8,7 @@ import sys
 from html import escape
 from pathlib import Path
 
+from warrener.core import system
 from warrener_services.cli.formatting.terminal import print_stderr
 
 _REDIRECT_FILE = "login.html"
@@ -20,7 +21,7 @@ _REDIRECT_PAGE = """\
 
 def has_local_display() -> bool:
     """Return whether a browser would appear on the user's own screen. Over SSH, a tunnel is faster than X11."""
-    return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")) and not os.environ.get("SSH_CONNECTION")
+    return system.has_display() and not os.environ.get("SSH_CONNECTION")
 
 
 def open_browser(url: str, state: Path) -> None:

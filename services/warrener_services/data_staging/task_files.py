@@ -11,8 +11,8 @@ import shutil
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from pathlib import Path
 
+from warrener.core import system
 from warrener.files.base import MissingContentError
 from warrener.files.manifest import Entry, overlay
 from warrener.files.run_directory import STAGING_DIR
@@ -108,11 +108,4 @@ class TaskDirectoryTransfer(DirectoryTransfer):
 def build_entry(name: str, digest: str, source: TransferSourceFile, size_bytes: int) -> Entry:
     """Return the entry that a download of a file would get."""
     mtime_ns = time.time_ns() if source.mtime_s is None else source.mtime_s * 10**9
-    return Entry(name, "file", source.mode & ~_get_umask(), mtime_ns, size_bytes, digest)
-
-
-def _get_umask() -> int:
-    """Return the process's umask. `os.umask` would change it for a moment, while other threads create files."""
-    with suppress(OSError, IndexError):
-        return int(Path("/proc/self/status").read_text().split("Umask:")[1].split()[0], 8)
-    return 0o022
+    return Entry(name, "file", source.mode & ~system.get_umask(), mtime_ns, size_bytes, digest)

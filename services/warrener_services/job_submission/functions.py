@@ -15,7 +15,6 @@ import hashlib
 import marshal
 import os
 import secrets
-import socket
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -29,6 +28,7 @@ from typing import Any
 
 from cachetools import LRUCache
 
+from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.core.shell_and_paths import is_url
@@ -143,7 +143,7 @@ class FunctionJobs:
         if not self._files.host.is_local:
             return self._remote_python
         host, _, path = spec.python.partition(":")
-        return path if host == socket.gethostname() and os.access(path, os.X_OK) else sys.executable
+        return path if host == system.get_host_name() and os.access(path, os.X_OK) else sys.executable
 
     async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
         """Install a function's code, and return what the job needs in its `support/` directory.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import takewhile
@@ -187,6 +186,4 @@ def _build_checkpoint_config(spec: JobSpec) -> CheckpointConfig | None:
     if checkpoint is None:
         return None
     interval_s = None if checkpoint.every is None else checkpoint.every.total_seconds()
-    return CheckpointConfig(
-        signal.Signals[f"SIG{checkpoint.signal}"].value, checkpoint.stop_grace_period.total_seconds(), interval_s
-    )
+    return CheckpointConfig(checkpoint.signal, checkpoint.stop_grace_period.total_seconds(), interval_s)

@@ -37,5 +37,5 @@ async def test_blocked_command_is_stopped_and_never_runs(target, job, script, tm
 
 
 async def test_checkpoint_that_is_due_before_command_exists_does_not_kill_runner(target, job):
-    started = await start_job(target, job("sleep", "300", checkpoint=CheckpointConfig(signal.SIGUSR1.value, 1, 1e-6)))
+    started = await start_job(target, job("sleep", "300", checkpoint=CheckpointConfig("USR1", 1, 1e-6)))
     assert (await wait_for_end(target, started)).exit_code == -signal.SIGUSR1

@@ -48,7 +48,7 @@ ALLOWED = {
     "host_checks.py": {"_supports_hard_links"},  # This opens only files that it has created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
     # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.
-    "cgroups.py": {"_read_cgroup_mounts", "_find_delegated_cgroup", "find_cgroups", "_write_setting"},
+    "cgroups.py": {"_find_delegated_cgroup", "find_cgroups", "_write_setting"},
     # These open a lock file and a marker file for a signal.
     "processes.py": {"_try_lock", "_send_signal_once"},
     "runner.py": {  # The runner cannot import the safe helper functions.

@@ -221,7 +221,7 @@ class _FunctionSubprocess:
         """Kill the process and all of its descendants."""
         if self.idle_timer is not None:
             self.idle_timer.cancel()
-        with suppress(ProcessLookupError):
+        with suppress(ProcessLookupError, PermissionError):
             os.killpg(self._process.pid, signal.SIGKILL)
         if self._streams is not None:
             self._streams[1].close()

@@ -54,7 +54,6 @@ from warrener.runtime.gc_tuning import end_service_imports
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
-from warrener.runtime.sockets import MAX_PATH_BYTES
 from warrener.runtime.ui_address import find_ui_url
 from warrener.scheduling.placement.resources import MIB
 from warrener_services.cli.generated_code import speed_up_imports
@@ -133,8 +132,6 @@ _EMBEDDED_STOP_TIMEOUT = timedelta(seconds=5)
 _NOTIFICATION_TIMEOUT = timedelta(seconds=15)
 """The additional time in which a stopping server sends its pending notifications."""
 _MAX_LISTED_NOTIFICATIONS = 5
-_MAX_OPEN_FILES = 65_536
-"""Jobs inherit the limit, and some programs start by closing every possible descriptor."""
 
 
 class _PluginWorker(NamedTuple):
@@ -182,7 +179,7 @@ def run_all_in_one(
         if claim.follows_crash:
             for line in describe_unclean_shutdown(SiteLayout(settings.site, settings.site_dir)):
                 _warn(line)
-        if is_project or len(os.fsencode(settings.health_dir / "up.sock")) > MAX_PATH_BYTES:
+        if is_project or len(os.fsencode(settings.health_dir / "up.sock")) > system.MAX_SOCKET_PATH_BYTES:
             settings = _use_socket_dir(settings, claim)
         return _run(_use_own_token(settings), claim, ControlServer(claim, settings.state), apps)
 
@@ -226,7 +223,7 @@ def _run(settings: Settings, claim: ServerClaim, control: ControlServer, apps: S
             raise
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, _MAX_OPEN_FILES)), hard))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, system.MAX_OPEN_FILES)), hard))
     name = "warrener up" if claim.record.mode == "up" else "embedded server"
     return run_until_stopped(main, name=name, stop_timeout=settings.stop_timeout, level=settings.log)
 
