@@ -740,7 +740,7 @@ async def test_claim_succeeds_if_nfs_reports_failure_for_successful_link(tmp_pat
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(os, "link", linked_before)
-    assert compute_node_script.claim_attempt("first")
+    assert compute_node_script.claim_attempt(".", "first")
     monkeypatch.setattr(os, "link", link)
-    assert not compute_node_script.claim_attempt("second")
+    assert not compute_node_script.claim_attempt(".", "second")
     assert [path.name for path in tmp_path.iterdir()] == ["owner"]

@@ -257,6 +257,17 @@ async def test_preempted_job_is_lost_even_if_it_handles_the_signal(slurm, user, 
         assert "DUE TO PREEMPTION" in (await read_output(user.target, job))["stderr"]
 
 
+@pytest.mark.parametrize("partition", ["main", "requeue", "grace"])
+async def test_preempted_job_saves_its_checkpoint(slurm, user, partition: str) -> None:
+    program = f"trap 'sleep 1; echo saved; exit 85' USR1; {WAITS}"
+    options, checkpoint = {"partition": partition, "exclusive": ""}, CheckpointConfig("USR1", grace_s=60)
+    job = await user.start(f'bash -ec "{program}"; exit', options=options, checkpoint=checkpoint)
+    await wait_until((user.directory / "started").exists)
+    slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
+    assert (await wait_for_end(user.target, job)).can_requeue
+    assert (await read_output(user.target, job))["stdout"] == "saved\n"
+
+
 @pytest.mark.parametrize("is_preempted", [True, False])
 async def test_step_that_exits_with_0_is_a_success_only_without_preemption(slurm, user, is_preempted: bool) -> None:
     script = f"srun bash -c 'trap \"exit 0\" TERM; {WAITS}' 2>/dev/null"

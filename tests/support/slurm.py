@@ -6,12 +6,14 @@ import atexit
 import os
 import tempfile
 from collections.abc import Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 from tests.support.servers.slurm import SlurmServer
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
+from warrener.targets.base import PilotConfig
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, LocalBatchCommandRunner
+from warrener_plugins.hpc.batch.pilot_target import PilotTarget
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
@@ -25,6 +27,7 @@ FAST_TIMEOUTS = BatchSystemTimings(
     confirm_poll_s=0.5,
     resubmit_delay_s=0.5,
     unschedulable_s=2.0,
+    pilot_delay_s=3.0,
     queries_per_minute=1000,
     updates_per_second=50,
 )
@@ -54,9 +57,10 @@ def make_batch_target(
     options: Sequence[str] = (),
     runner: BatchCommandRunner | None = None,
     failover_dir: FailoverLeaseDirectory | None = None,
+    pilots: PilotConfig | None = None,
 ) -> BatchTarget:
     """Create a batch target, as a worker does each time it starts."""
-    return BatchTarget(
+    return (partial(PilotTarget, config=pilots) if pilots else BatchTarget)(
         directory / "attempts",
         SlurmBatchSystem(options),
         runner or LocalBatchCommandRunner(env),

@@ -167,6 +167,12 @@ def count_cpus() -> int:
     return min(cores, _get_allocated("CPUS_ON_NODE") or cores)
 
 
+def restrict_cpus(positions: list[int], total: int) -> None:
+    """Bind this process to some of its cores, given by their positions, if it has exactly `total` cores."""
+    if sys.platform == "linux" and len(cores := sorted(os.sched_getaffinity(0))) == total:
+        os.sched_setaffinity(0, [cores[position] for position in positions])
+
+
 def get_memory_limit_bytes() -> int:
     """Return the memory that this process and its children may use, within their cgroups and their Slurm allocation."""
     allocated_mib = (

@@ -7,6 +7,7 @@
 <root>/envs/<digest>/                 environments, which are read-only once built
 <root>/env-links/<key>                a symlink to the environment for a spec; workers advertise these keys
 <root>/attempts/<run>-<n>-<attempt>/  the target's records of a job; the job is not given this path
+<root>/pilots/<worker>/               the pilot jobs of a worker, and the queues from which they take attempts
 <root>/batches/<batch>/               the attempts that were submitted to a batch system together
 <root>/failover/<worker>/             the failover record of the active worker; batch jobs check it
 <root>/out/<run>-<n>-<attempt>/       where a job may write its result

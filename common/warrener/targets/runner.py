@@ -45,7 +45,8 @@ worker is still responsible for it (see `OrphanedJobDetector`).
 
 **Purges.** A job may wait in a queue for days, so it starts only if all the paths in its `input_list` still exist.
 
-**Batch systems.** On a compute node the runner takes the place of a batch script (see `JobRunner.run_as_batch_job`).
+**Batch systems.** On a compute node the runner takes the place of a batch script (see `JobRunner.run_as_batch_job`),
+or is forked by a pilot (see `JobRunner.run_in_pilot`).
 
 The main loop is a single poll on the output pipes and the signal wakeup descriptor. Its timeout is capped, because poll
 does not count the time during which the machine is suspended, whereas the lease does.
@@ -87,6 +88,11 @@ LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
 PREEMPTION_QUERY_TIMEOUT_S = 30.0
+MIN_WARNING_GRACE_S = 60  # Slurm looks for jobs that need their warning signal only twice a minute.
+IGNORES_SIGTERM_NOTE = (
+    b"note: this job ignores SIGTERM, with which Slurm preempts jobs here, so that it can get its checkpoint signal; "
+    b"if it stops its own processes with SIGTERM, use `checkpoint: {signal: TERM}`\n"
+)
 MIN_SAMPLE_INTERVAL_S = 0.05
 MEMORY_CHECK_INTERVAL_S = 0.5
 MAX_SAMPLING_LOAD = 0.02  # The share of a core that measuring a job's memory may take.
@@ -221,8 +227,15 @@ class ResourceUsageMonitor:
 
     def inspect_batch_output(self, chunk: bytes) -> None:
         """Notice that a step has run out of memory. It may be on another node, and Slurm calls the job just FAILED."""
-        if b"srun: error: " in chunk and b": Out Of Memory\n" in chunk:
-            self._oom_kills += 1
+        self._oom_kills += is_slurm_memory_kill(chunk)
+
+    def blame_peak(self) -> bool:
+        """Count a failure as out of memory if the job has exceeded its limit, and return whether it now is one."""
+        self._oom_kills += self._peak_bytes > self._max_bytes
+        return self.check_out_of_memory()
+
+    def count_oom_kills(self) -> int:
+        return sum(self._sum_counters(name, (b"oom_kill",)) for name in ("memory.events", "memory.oom_control"))
 
     def add_process(self, used: resource.struct_rusage) -> None:
         """Count the usage of a process that has exited, which includes that of the children that it waited for."""
@@ -276,8 +289,7 @@ class ResourceUsageMonitor:
 
     def check_out_of_memory(self) -> bool:
         """Return whether a process was killed for its memory, by the kernel or by the runner."""
-        for name in ("memory.events", "memory.oom_control"):
-            self._oom_kills = self._oom_kills or self._sum_counters(name, (b"oom_kill",))
+        self._oom_kills = self._oom_kills or self.count_oom_kills()
         return self._oom_kills > 0
 
     def close(self) -> str:
@@ -333,24 +345,56 @@ class StepPreemptionDetector:
     """
 
     def __init__(self) -> None:
-        self._events = system.watch_opening([os.fsencode(f"{directory}/srun") for directory in os.get_exec_path()])
+        self._events: int | None = None
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget earlier steps. A pilot does this before it forks a runner, because a user gets only a few watches."""
+        if self._may_have_steps():
+            if self._events is not None:
+                os.close(self._events)
+            self._events = system.watch_opening([os.fsencode(f"{path}/srun") for path in os.get_exec_path()])
+
+    def _may_have_steps(self) -> bool:
+        return self._events is None or bool(select.select([self._events], [], [], 0)[0])
 
     def is_preempted(self) -> bool:
         """Return whether a step may have been cut short. The result is false if Slurm does not answer."""
-        if self._events is not None and not select.select([self._events], [], [], 0)[0]:
-            return False
-        import subprocess
+        return self._may_have_steps() and is_job_preempted()
 
-        job = f"{os.environ['SLURM_ARRAY_JOB_ID']}_{os.environ['SLURM_ARRAY_TASK_ID']}"
-        argv = ["squeue", "--all", "-h", "-t", "all", "-j", job, "-O", "PreemptTime"]
-        defaults = ("SQUEUE_", "SLURM_CLUSTERS", "SLURM_TIME_FORMAT")
-        env = {name: value for name, value in os.environ.items() if not name.startswith(defaults)}
-        try:
-            output = subprocess.check_output(argv, env=env, timeout=PREEMPTION_QUERY_TIMEOUT_S)  # noqa: S603
-        except (OSError, subprocess.SubprocessError) as error:
-            sys.stderr.write(f"warning: cannot check whether Slurm has preempted this job: {error}\n")
-            return False
-        return any(b"T" in line and line.translate(None, b"-T: ").isdigit() for line in output.splitlines())
+
+def query_slurm(*argv: str) -> list[bytes]:
+    """Return the words that a Slurm command prints, or none if it fails."""
+    import subprocess
+
+    defaults = ("SQUEUE_", "SLURM_CLUSTERS", "SLURM_TIME_FORMAT")
+    env = {name: value for name, value in os.environ.items() if not name.startswith(defaults)}
+    try:
+        return subprocess.check_output(argv, env=env, timeout=PREEMPTION_QUERY_TIMEOUT_S).split()  # noqa: S603
+    except (OSError, subprocess.SubprocessError) as error:
+        sys.stderr.write(f"warning: cannot check whether Slurm has preempted this job: {error}\n")
+        return []
+
+
+def is_job_preempted() -> bool:
+    """Return whether this Slurm job is in the grace time of a preemption."""
+    job = f"{os.environ['SLURM_ARRAY_JOB_ID']}_{os.environ['SLURM_ARRAY_TASK_ID']}"
+    words = query_slurm("squeue", "--all", "-h", "-t", "all", "-j", job, "-O", "PreemptTime")
+    return any(b"T" in word and word.translate(None, b"-T:").isdigit() for word in words)
+
+
+def may_preempt_without_warning() -> bool:
+    """Return whether Slurm may terminate this job's processes before it has sent the signal of `sbatch --signal`."""
+    partition = os.environ.get("SLURM_JOB_PARTITION", "")
+    fields = dict(map(_split_pair, query_slurm("scontrol", "--all", "show", "partition", partition)))
+    modes, grace_s = fields.get(b"PreemptMode", b""), int(fields.get(b"GraceTime", 0))
+    return (b"CANCEL" in modes or b"REQUEUE" in modes) and grace_s < MIN_WARNING_GRACE_S
+
+
+def is_slurm_memory_kill(output: bytes) -> bool:
+    """Return whether Slurm's messages say that it has killed a job or a step for its memory."""
+    is_by_polling = b": error: " in output and b" exceeded " in output and b" memory limit (" in output
+    return is_by_polling or (b"srun: error: " in output and b": Out Of Memory\n" in output)
 
 
 class JobRunner:
@@ -409,7 +453,9 @@ class JobRunner:
         self._stop_reason: str | None = None
         self._error: str | None = None
         self._reserved_fd = reserve_space()
-        self._is_batch_job = self._is_suspended = False
+        self._is_batch_job = self._is_suspended = self._ignores_sigterm = False
+        self._pilot_usage: ResourceUsageMonitor | None = None
+        self._earlier_oom_kills = 0
         self._preemption: StepPreemptionDetector | None = None
         self._last_running = self._started  # The latest time at which the job is known not to have been suspended.
         self._continued = float("-inf")  # When the last SIGCONT arrived.
@@ -451,21 +497,35 @@ class JobRunner:
         Time in which the job is suspended does not count. With `is_time_reduced`, the batch system grants no time
         beyond the timeout, so the command is stopped early enough for its last checkpoint and its `after` command.
         """
-        unset = self._env.pop(b"WARRENER_UNSET_ENV", b"").split()  # The server has them, but not the run's command.
-        inherited = {name: value for name, value in os.environb.items() if name not in unset}
-        self._is_batch_job, self._env = True, {**inherited, **self._env}
+        self._enter_batch_job()
         self._usage.include_batch_job()
         self._preemption = StepPreemptionDetector() if "SLURM_ARRAY_TASK_ID" in os.environ else None
+        if self._checkpoint_signal and self._preemption is not None:
+            signal.signal(signal.SIGURG, lambda *_: None)
+            self._ignores_sigterm = self._checkpoint_signal != signal.SIGTERM and may_preempt_without_warning()
         if is_time_reduced and self._timeout_s is not None:
             after_s = min(self._after_timeout_s or 0.0, self._timeout_s / 10)
             self._timeout_s -= min(self._checkpoint_grace_s + self._grace_s + after_s, self._timeout_s / 2)
-        for number in (signal.SIGTSTP, signal.SIGCONT, signal.SIGUSR1, signal.SIGUSR2):
-            signal.signal(number, self._handle_batch_signal)
         self.run()
         code = self._get_exit_code()
         if "before" in self._parts and len(self._part_results) == 1 and code == self._skip_exit:
             code = 0
         return 128 - code if code < 0 else code or int(bool(self._stop_reason or self._error))
+
+    def run_in_pilot(self, preemption: StepPreemptionDetector) -> None:
+        """Run the attempt in a batch job that other attempts share."""
+        self._enter_batch_job()
+        self._preemption, self._pilot_usage = preemption, ResourceUsageMonitor({})
+        self._pilot_usage.include_batch_job()
+        self._earlier_oom_kills = self._pilot_usage.count_oom_kills()
+        self.run()
+
+    def _enter_batch_job(self) -> None:
+        unset = self._env.pop(b"WARRENER_UNSET_ENV", b"").split()  # The server has them, but not the run's command.
+        inherited = {name: value for name, value in os.environb.items() if name not in unset}
+        self._is_batch_job, self._env = True, {**inherited, **self._env}
+        for number in (signal.SIGTSTP, signal.SIGCONT, signal.SIGUSR1, signal.SIGUSR2):
+            signal.signal(number, self._handle_batch_signal)
 
     def _handle_batch_signal(self, number: int, _frame: object) -> None:
         now = time.monotonic()
@@ -486,11 +546,18 @@ class JobRunner:
 
         Slurm sends SIGCONT to every process, and then SIGTERM. A command that handles SIGTERM may exit with any code,
         even 0, before the signal reaches the runner.
+
+        For a failed command, the worker asks the batch system, which knows nothing about the attempts in a pilot.
+        There the runner waits to see whether the whole pilot is being killed, or has run out of memory.
         """
-        while signal.SIGTERM not in RECEIVED_SIGNALS and time.monotonic() < self._continued + TERMINATION_WAIT_S:
+        pilot = self._pilot_usage if self._get_exit_code() else None
+        until = (time.monotonic() if pilot else self._continued) + TERMINATION_WAIT_S
+        while signal.SIGTERM not in RECEIVED_SIGNALS and time.monotonic() < until:
             time.sleep(MIN_SAMPLE_INTERVAL_S)
-        if signal.SIGTERM in RECEIVED_SIGNALS or (
-            self._get_exit_code() == 0 and self._preemption is not None and self._preemption.is_preempted()
+        if (
+            signal.SIGTERM in RECEIVED_SIGNALS
+            or (pilot and pilot.count_oom_kills() > self._earlier_oom_kills)
+            or ((pilot or self._get_exit_code() == 0) and self._preemption and self._preemption.is_preempted())
         ):
             self._stop_reason, self._error = "", EXTERNAL_STOP_MESSAGE
 
@@ -509,9 +576,11 @@ class JobRunner:
             if part == "main" and self._checkpoint_interval_s is not None:  # Only now is there a process to signal.
                 self._checkpoint_at = self._started + self._checkpoint_interval_s
             self._supervise()
+            self._close()
             if self._is_batch_job and self._stop_reason is None:
                 self._detect_termination()
-            self._close()
+            if self._pilot_usage and self._stop_reason == "" and self._get_exit_code() and self._usage.blame_peak():
+                self._stop_reason = self._error = None  # Repeating this job would only disturb the next pilot.
             self._part_results.append(f'["{part}", {self._get_exit_code()}, {self._format_error_json()}]')
         return self._get_exit_code()
 
@@ -541,6 +610,7 @@ class JobRunner:
         err, err_end = os.pipe()
         if self._recorder is None:
             self._recorder = JobOutputRecorder(self._max_log_bytes)
+            self._recorder.append(1, IGNORES_SIGTERM_NOTE if self._ignores_sigterm else b"")
         self._pipes = [out, err]
         for pipe in self._pipes:
             os.set_blocking(pipe, False)
@@ -575,6 +645,8 @@ class JobRunner:
                 os._exit(127)
             for number in IGNORED_SIGNALS + HANDLED_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
+            if self._ignores_sigterm:
+                signal.signal(signal.SIGTERM, signal.SIG_IGN)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
             system.set_oom_score(self._command_oom_score)
             system.set_process_marker(0, self._marker)
@@ -630,7 +702,10 @@ class JobRunner:
                 self._check_deadlines(now)
             for pipe, _ in self._poll.poll(self._get_poll_timeout_ms()):
                 if pipe == self._wakeup:
-                    self._check_stop(signalled=signal.SIGTERM in self._read_signals())
+                    received = self._read_signals()
+                    self._check_stop(
+                        signalled=signal.SIGTERM in received or (signal.SIGURG in received and is_job_preempted())
+                    )
                 elif not self._pump(pipe):
                     self._poll.unregister(pipe)
 
@@ -661,7 +736,7 @@ class JobRunner:
     def _check_deadlines(self, now: float) -> None:
         if self._end_at is not None and now >= self._end_at:
             self._end_at = None
-            self._terminate("timeout", self._grace_s)
+            self._terminate(self._stop_reason or "", self._grace_s)
         if self._stop_reason is not None:
             return
         if self._checkpoint_at is not None and self._checkpoint_interval_s is not None and now >= self._checkpoint_at:
@@ -678,11 +753,14 @@ class JobRunner:
         if system.get_uptime_s() >= self._lease:
             self._terminate("lease", min(self._grace_s, LEASE_GRACE_S))
         elif self._timeout_s is not None and now >= self._started + self._timeout_s:
-            if self._checkpoint_signal and self._command:
-                self._stop_reason, self._end_at = "timeout", now + self._checkpoint_grace_s
-                self._signal_command(self._checkpoint_signal)
-            else:
-                self._terminate("timeout", self._grace_s)
+            self._stop_after_checkpoint("timeout")
+
+    def _stop_after_checkpoint(self, reason: str) -> None:
+        if self._checkpoint_signal and self._command:
+            self._stop_reason, self._end_at = reason, time.monotonic() + self._checkpoint_grace_s
+            self._signal_command(self._checkpoint_signal)
+        else:
+            self._terminate(reason, self._grace_s)
 
     def _signal_command(self, number: int) -> None:
         for pid in select_signal_receivers(self._command, number):
@@ -714,7 +792,10 @@ class JobRunner:
             self._terminate(reason, self._grace_s)
         elif signalled:
             self._error = EXTERNAL_STOP_MESSAGE
-            self._terminate("", self._grace_s)
+            if self._is_batch_job:
+                self._stop_after_checkpoint("")
+            else:
+                self._terminate("", self._grace_s)
 
     def _terminate(self, reason: str, grace_s: float) -> None:
         self._stop_reason = reason

@@ -8,7 +8,7 @@ import shlex
 import time
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
@@ -36,6 +36,8 @@ from warrener.targets.provider import HOST_SUBJECT, TargetProvider
 from warrener.worker.host.site_inventory import get_site_fingerprint
 from warrener.worker.standby_takeover import WorkerFailoverLeaseRecord
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
+from warrener_plugins.hpc.batch.pilot_script import PilotSize
+from warrener_plugins.hpc.batch.pilot_target import PilotTarget
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
 from warrener_plugins.hpc.host_probe import TargetProbe
@@ -49,6 +51,7 @@ from warrener_plugins.hpc.slurm_checks import check_sbatch, check_slurm, check_s
 
 _SLURM_SLOTS = 100
 """This is below the usual limits on one user's jobs, and is also Nextflow's default."""
+_MAX_PILOT_SLOTS = 10_000
 _MIN_RECONNECT_S, _MAX_RECONNECT_S = 1.0, 10.0
 _DEFAULT_PARENT_DIR = "~/warrener-jobs"
 
@@ -63,6 +66,10 @@ class _HpcTargetProvider(TargetProvider):
         self.supports_batch_options = self._uses_slurm = settings.target_address.type.startswith("slurm")
         self._batch_options = shlex.split(settings.batch_options)
         self._orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
+        self._cleanups = AsyncExitStack()
+
+    async def close(self) -> None:
+        await self._cleanups.aclose()
 
     @abstractmethod
     async def _get_probe(self) -> TargetProbe:
@@ -72,6 +79,11 @@ class _HpcTargetProvider(TargetProvider):
         probe = await self._get_probe()
         facts = await probe.get_host_facts()
         self.default_slots = _SLURM_SLOTS if self._uses_slurm else max(2, facts.cpus)
+        if (pilots := self.settings.pilot_config) is not None:
+            command = SlurmBatchSystem(self._batch_options).build_pilot_size_command(pilots)
+            if isinstance(size := command.parse(await probe.run(command.argv)), PilotSize):
+                # Each core needs its next job to be waiting.
+                self.default_slots = max(_SLURM_SLOTS, min(2 * pilots.max_count * size.cpus, _MAX_PILOT_SLOTS))
         findings = list(evaluate_host(facts, self.site.root, time.time()))
         return [*findings, await check_sbatch(probe, self._batch_options)] if self._uses_slurm else findings
 
@@ -119,7 +131,11 @@ class SlurmTargetProvider(_HpcTargetProvider):
         system = SlurmBatchSystem(self._batch_options)
         inherit_all = self.settings.inherit_env or "inherit_env" not in self.settings.model_fields_set
         runner = LocalBatchCommandRunner(inherit_all=inherit_all, inherit_credentials=self.settings.inherit_env)
-        return BatchTarget(self.site.attempts_dir, system, runner, lease_dir=self._lease_dir)
+        if (pilots := self.settings.pilot_config) is None:
+            return BatchTarget(self.site.attempts_dir, system, runner, lease_dir=self._lease_dir)
+        target = PilotTarget(self.site.attempts_dir, system, runner, lease_dir=self._lease_dir, config=pilots)
+        self._cleanups.push_async_callback(target.close)
+        return target
 
     def get_failover_store(self, target: Target) -> FailoverStore:
         del target
@@ -173,15 +189,19 @@ class SshTargetProvider(_HpcTargetProvider):
             orphan_after_s=self._orphan_after_s,
             batch_system="slurm" if self._uses_slurm else "",
             options=self._batch_options,
+            pilots=self.settings.pilot_config,
             env={},
             timeouts={},
             stop_poll_interval_s=STOP_POLL_INTERVAL_S,
         )
         target = RemoteTarget(partial(self._connect_worker, connect), SystemRandom())
         target.on_stall = self._report_stall
+        if self.settings.pilot_config is not None:
+            self._cleanups.push_async_callback(target.release_pilots)
         return target
 
     async def close(self) -> None:
+        await super().close()
         self._close_probe()
         await self._pool.close()
 

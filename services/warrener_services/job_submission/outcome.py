@@ -156,7 +156,7 @@ def _describe_timeout(timeout_s: float | None) -> str:
 def _describe_oom(resources: JobResources, *, has_auto_memory: bool) -> str:
     killed = "one of the job's processes was killed"
     if resources.memory_bytes is None:
-        return f"the host ran out of memory, and {killed}; declare the memory that the job needs in `resources`"
+        return f"the job ran out of memory, and {killed}; declare the memory that it needs in `resources`"
     remedy = "" if has_auto_memory else "; request more memory in `resources`"
     return f"the memory limit of {format_binary_size(resources.memory_bytes)} was exceeded, and {killed}{remedy}"
 

@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
+from warrener.targets.base import PilotConfig
 from warrener.targets.local import LocalTarget
 from warrener_plugins.testing.targets import TargetTestbed, TargetTestSuite
 
@@ -48,6 +49,13 @@ async def open_slurm(directory: Path) -> AsyncIterator[TargetTestbed]:
     server = await asyncio.to_thread(get_shared_slurm)
     at = directory / "site"
     yield TargetTestbed(partial(make_batch_target, at, server.env), partial(hide_directory, at))
+
+
+@asynccontextmanager
+async def open_pilots(directory: Path) -> AsyncIterator[TargetTestbed]:
+    server, at = await asyncio.to_thread(get_shared_slurm), directory / "site"
+    pilots = PilotConfig(2, cpus=8, idle_s=1)
+    yield TargetTestbed(partial(make_batch_target, at, server.env, pilots=pilots), partial(hide_directory, at))
 
 
 @contextmanager
@@ -86,9 +94,20 @@ async def open_slurm_over_ssh(directory: Path) -> AsyncIterator[TargetTestbed]:
         yield testbed
 
 
-TARGETS = {"local": open_local, "slurm": open_slurm, "ssh": open_ssh, "slurm over ssh": open_slurm_over_ssh}
+TARGETS = {
+    "local": open_local,
+    "slurm": open_slurm,
+    "pilots": open_pilots,
+    "ssh": open_ssh,
+    "slurm over ssh": open_slurm_over_ssh,
+}
 """For each target, the context manager that provides its testbed in the test's temporary directory."""
-MARKS = {"slurm": [pytest.mark.slurm], "ssh": [pytest.mark.ssh], "slurm over ssh": [pytest.mark.slurm, pytest.mark.ssh]}
+MARKS = {
+    "pilots": [pytest.mark.slurm],
+    "slurm": [pytest.mark.slurm],
+    "ssh": [pytest.mark.ssh],
+    "slurm over ssh": [pytest.mark.slurm, pytest.mark.ssh],
+}
 """The servers that each target needs."""
 
 

@@ -119,7 +119,6 @@ AuthType=auth/munge
 AuthInfo=socket={munge_dir}/socket,cred_expire={requeue_s}
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 ProctrackType=proctrack/linuxproc
-JobAcctGatherType=jobacct_gather/none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core_Memory
 StateSaveLocation={directory}/state

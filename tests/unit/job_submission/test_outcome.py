@@ -62,7 +62,7 @@ def test_output_is_read_from_output_file(tmp_path):
         (JobFinished(-40, 1.0), FailureCause.EXIT, "killed by signal 40"),
         (JobFinished(137, 1.0), FailureCause.EXIT, "exit code 137"),
         (JobFinished(134, 1.0), FailureCause.EXIT, "SIGABRT"),
-        (JobFinished(137, 1.0, out_of_memory=True), FailureCause.OOM, "the host ran out of memory"),
+        (JobFinished(137, 1.0, out_of_memory=True), FailureCause.OOM, "the job ran out of memory"),
         (JobFinished(0, 1.0, stop_reason="timeout"), FailureCause.TIMEOUT, "timeout of 5 s"),
         (
             JobFinished(-15, 1.0, stop_reason="lease"),

@@ -14,8 +14,9 @@ from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
-from warrener.targets.base import Job, JobStatusUnknown
+from warrener.targets.base import Job, JobStatusUnknown, PilotConfig
 from warrener.targets.host_checks import HostCommandResult
+from warrener_plugins.hpc.batch.pilot_script import PilotSize
 
 T = TypeVar("T")
 
@@ -143,6 +144,22 @@ class BatchSystem(Protocol):
 
         Jobs with equal options can share a batch.
         """
+        ...
+
+    def merge_options(self, resource_options: Sequence[str]) -> Sequence[str]:
+        """Return the options of every submission, followed by a job's own."""
+        ...
+
+    def has_default_options(self, job: Job) -> bool:
+        """Return whether a job's `options` only repeat those of every submission."""
+        ...
+
+    def build_pilot_size_command(self, config: PilotConfig) -> BatchSystemCommand[PilotSize | JobStatusUnknown]:
+        """Return the command that completes the size of a pilot from the nodes and limits of its partition."""
+        ...
+
+    def is_memory_kill(self, errors: bytes) -> bool:
+        """Return whether a job's error output shows that it was killed for its memory. Its state may not show that."""
         ...
 
     def get_reduced_time_s(self, job: Job) -> float | None:

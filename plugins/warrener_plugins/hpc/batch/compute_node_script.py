@@ -26,16 +26,16 @@ POLL_S = 0.2
 SECRETS_TERMINATOR = b"\0\0"
 
 
-def claim_attempt(owner: str) -> bool:
-    """Try to become the only job that runs the attempt in the current directory, and return whether that succeeded.
+def claim_attempt(directory: str, owner: str) -> bool:
+    """Try to become the only job that runs the attempt in a directory, and return whether that succeeded.
 
     The job that first creates the file `owner` wins. The argument `owner` becomes the content of that file.
     """
-    temp_name = f"owner.{os.urandom(8).hex()}"
+    temp_name = f"{directory}/owner.{os.urandom(8).hex()}"
     with open(temp_name, "x") as file:
         file.write(owner)
     try:
-        os.link(temp_name, "owner")
+        os.link(temp_name, f"{directory}/owner")
     except FileExistsError:
         # NFS retries a link whose reply was lost, and then reports that the file exists.
         return os.stat(temp_name).st_nlink > 1
@@ -44,11 +44,17 @@ def claim_attempt(owner: str) -> bool:
     return True
 
 
-def wait_for_secrets() -> bytes | None:
-    """Wait for the worker to deliver the secrets, and return them, or `None` on timeout.
+def announce_start(*, has_secrets: bool) -> bytes:
+    """Tell the worker that the attempt in the current directory has started, and return the secrets that it delivers.
 
-    If the job is stopped in the meantime, it needs no secrets and the result is empty.
+    If the job is stopped in the meantime, it needs no secrets and the result is empty. On timeout, the process exits.
     """
+    if has_secrets:
+        with open("secrets", "x"):
+            pass
+    write_event(os.getcwd(), "started")
+    if not has_secrets:
+        return b""
     polls_left = SECRETS_TIMEOUT_S / POLL_S  # A clock would also count the time in which the job is suspended.
     data = b""
     while not data.endswith(SECRETS_TERMINATOR) and polls_left > 0 and not os.path.exists("stop"):
@@ -59,14 +65,16 @@ def wait_for_secrets() -> bytes | None:
     os.unlink("secrets")
     if data.endswith(SECRETS_TERMINATOR):
         return data
-    return b"" if os.path.exists("stop") else None
+    if not os.path.exists("stop"):
+        sys.exit(f"no worker delivered the secrets within {SECRETS_TIMEOUT_S:.0f} s")
+    return b""
 
 
-def write_start_event(batch: str) -> None:
-    """Notify the worker that this attempt has started. If that fails, the worker finds out from the batch system."""
-    site = os.path.dirname(os.path.dirname(batch))
+def write_event(directory: str, event: str) -> None:
+    """Notify the worker that an attempt has started or ended. If that fails, the worker finds out later."""
+    site = os.path.dirname(os.path.dirname(directory))
     try:
-        with open(os.path.join(site, "events", f"{os.path.basename(os.getcwd())}.started"), "x"):
+        with open(os.path.join(site, "events", f"{os.path.basename(directory)}.{event}"), "x"):
             pass
     except OSError:
         pass
@@ -92,16 +100,11 @@ def main(batch: str, index: str, job: str) -> None:
         description = json.load(file)
     directory, has_secrets = description["members"][int(index)]
     os.chdir(directory)
-    if not claim_attempt(f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()):
+    if not claim_attempt(
+        ".", f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()
+    ):
         sys.exit(f"job {job}: {directory} is already claimed by another job")
-    if has_secrets:
-        with open("secrets", "x"):
-            pass
-    write_start_event(batch)
-    secrets = wait_for_secrets() if has_secrets else b""
-    if secrets is None:
-        sys.exit(f"job {job}: no worker delivered the secrets within {SECRETS_TIMEOUT_S:.0f} s")
-    set_stdin(secrets)
+    set_stdin(announce_start(has_secrets=has_secrets))
     options = ["--time-reduced"] if os.path.exists(os.path.join(batch, "time-reduced")) else []
     # The runner writes its process record to stdout. Discard it, because the batch log is only for errors.
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)

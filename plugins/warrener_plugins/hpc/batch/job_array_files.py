@@ -33,12 +33,16 @@ from warrener.fs.safe_io import open_directory, open_for_append, open_regular_fi
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets import runner
 from warrener.targets.attempt_dir import sync_attempt_dirs
-from warrener_plugins.hpc.batch import compute_node_script
 from warrener_plugins.hpc.batch.base import JobArray, JobArrayMember
 from warrener_plugins.hpc.batch.status_files import read_owning_job
 
 log = structlog.get_logger(__name__)
 
+NODE_SCRIPTS = (
+    Path(system.__file__),
+    *map(Path(runner.__file__).with_name, ("runner.py", "container_runner.py")),
+    *map(Path(__file__).with_name, ("compute_node_script.py", "pilot_script.py")),
+)
 MAX_BATCH_SIZE = 500
 MAX_REMEMBERED_IDS = 10_000
 _JOB_IDS = "job-ids"
@@ -92,9 +96,10 @@ class JobArrayFileStore:
         sync_attempt_dirs([attempt.directory for attempt in attempts])
         other_names = len({attempt.job_name for attempt in attempts}) - 1
         name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
+        scripts = install_scripts(self._directory)
         description = {
-            "runner": str(self._install_script(Path(str(runner.__file__)), "container_runner.py", system.__file__)),
-            "member": str(self._install_script(Path(str(compute_node_script.__file__)))),
+            "runner": str(scripts / "runner.py"),
+            "member": str(scripts / "compute_node_script.py"),
             "resource_options": attempts[0].resource_options,
             "reduced_time_s": attempts[0].reduced_time_s,
             "job_name": attempts[0].job_name + (f"+{other_names}" if other_names else ""),
@@ -213,16 +218,17 @@ class JobArrayFileStore:
         )  # fmt: skip
         return StoredJobArray(batch, members, number)
 
-    def _install_script(self, source: Path, *modules: str) -> Path:
-        """Copy a script and its modules, given by paths from its directory, to the shared `bin`. Return the copy."""
-        texts = {Path(name).name: (source.parent / name).read_bytes() for name in (source.name, *modules)}
-        directory = self._directory / "bin" / sha256(b"".join(texts.values())).hexdigest()[:16]
-        for name, text in texts.items():
-            if not (directory / name).exists():
-                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-                with open_directory(directory) as dir_fd:
-                    write_atomically(dir_fd, name, text, sync=True)
-        return directory / source.name
+
+def install_scripts(batches: Path) -> Path:
+    """Copy the scripts for the nodes to the shared directory of the batches, and return where they are."""
+    texts = {path.name: path.read_bytes() for path in NODE_SCRIPTS}
+    directory = batches / "bin" / sha256(b"".join(texts.values())).hexdigest()[:16]
+    for name, text in texts.items():
+        if not (directory / name).exists():
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with open_directory(directory) as dir_fd:
+                write_atomically(dir_fd, name, text, sync=True)
+    return directory
 
 
 def _read_description(directory: int) -> Any:

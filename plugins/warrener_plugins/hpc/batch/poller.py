@@ -357,11 +357,18 @@ class BatchJobPoller:
                 inferred[attempt] = self._evaluate_external_stop(attempt, status_files, status_files.end)
         states |= inferred
         verdicts = {attempt: state for attempt, state in inferred.items() if isinstance(state, JobFinished | JobLost)}
+        if verdicts:
+            verdicts |= await asyncio.to_thread(self._find_memory_kills, verdicts)
         if verdicts and not await self._starter.is_fenced():
             states.update(await asyncio.to_thread(_save_verdicts, verdicts))
         if ended := [attempt for attempt, state in states.items() if isinstance(state, JobFinished | JobLost)]:
             await asyncio.to_thread(self._copy_error_output, ended)
         return states
+
+    def _find_memory_kills(self, ended: Collection[TrackedBatchAttempt]) -> dict[TrackedBatchAttempt, JobFinished]:
+        """Return the verdicts of jobs that were killed by polling their memory. Their states call them cancelled."""
+        killed = (attempt for attempt in ended if self._system.is_memory_kill(self._read_error_output(attempt)))
+        return dict.fromkeys(killed, _KILLED_STATES["memory"])
 
     def _copy_error_output(self, attempts: Sequence[TrackedBatchAttempt]) -> None:
         for attempt in attempts:

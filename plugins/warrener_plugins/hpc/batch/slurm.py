@@ -17,8 +17,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache, lru_cache, partial
 from typing import Final
 
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
+from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown, PilotConfig
 from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE, HostCommandResult
+from warrener.targets.runner import is_slurm_memory_kill
 from warrener_plugins.hpc.batch.base import (
     BatchJobPhase,
     BatchJobStatus,
@@ -35,6 +36,7 @@ from warrener_plugins.hpc.batch.base import (
     TerminationCause,
     get_cluster,
 )
+from warrener_plugins.hpc.batch.pilot_script import PilotSize
 
 PHASE_BY_STATE: Final[dict[str, BatchJobPhase]] = {
     **dict.fromkeys(("PENDING", "CONFIGURING", "REQUEUED", "REQUEUE_FED", "POWER_UP_NODE"), "waiting"),
@@ -133,9 +135,22 @@ _MAX_ARRAY_INDEX = 1000
 """Larger indexes belong to other programs' arrays, whose ranges are not worth expanding."""
 _MEMORY_OPTIONS = ("--mem", "--mem-per-cpu", "--mem-per-gpu")
 """`sbatch` accepts only one of these."""
+_OPTION_ALIASES = {
+    "account": ("-A", "SBATCH_ACCOUNT"), "constraint": ("-C", "SBATCH_CONSTRAINT"), "cpus-per-task": ("-c", ""),
+    "mem": ("", "SBATCH_MEM_PER_NODE"), "mem-per-cpu": ("", "SBATCH_MEM_PER_CPU"),
+    "partition": ("-p", "SBATCH_PARTITION"), "qos": ("-q", "SBATCH_QOS"), "time": ("-t", "SBATCH_TIMELIMIT"),
+}  # fmt: skip
+"""The short forms and environment variables of some options of sbatch(1)."""
+_NODE_TYPE_PATTERN = re.compile(r"^([^|*\s]+)(\*?)\|([1-9]\d*)\+?\|(\d+)\+?\|(\S+)$", re.MULTILINE)
+_PILOT_TIME_S = 4 * 3600
+_PILOT_MEMORY_SHARE = 0.9
+"""Sites reserve some of a node's memory for its operating system."""
+_MAX_SIGNAL_TIME_S = 65535
 _CLUSTERS_ENV = ("SLURM_CLUSTERS",)
 
-_INTERFERING_ENV_PATTERN = re.compile(r"(?:SQUEUE|SCANCEL|SACCT|SCONTROL)_.*|SBATCH_(?:WAIT|ARRAY_INX|INPUT|DEBUG)")
+_INTERFERING_ENV_PATTERN = re.compile(
+    r"(?:SQUEUE|SINFO|SCANCEL|SACCT|SCONTROL)_.*|SBATCH_(?:WAIT|ARRAY_INX|INPUT|DEBUG)"
+)
 _ALLOCATION_ENV_PATTERN = re.compile(
     r"SLURM_(?!(?:CONF|CONF_SERVER|CLUSTERS|JWT|ACCOUNT|MPI_TYPE|HINT)$).*|SLURMD_.*|PMIX?_.*|SRUN_CPUS_PER_TASK"
     r"|SBATCH_MEM_BIND.*|(?:CUDA|ROCR)_VISIBLE_DEVICES|GPU_DEVICE_ORDINAL|ZE_AFFINITY_MASK|TMPDIR"
@@ -192,7 +207,44 @@ class SlurmBatchSystem:
             lines.append(f"--tmp={math.ceil(resources.disk_bytes / _MIB)}M")
         if job.timeout_s is not None:
             lines.append(f"--time={math.ceil((job.timeout_s + _compute_extra_time_s(job)) / 60)}")
+        if job.checkpoint is not None and not _get_option(self._options, "--signal"):
+            # A preemption's grace time moves the job's end forward, so this warns the runner before that end.
+            lines.append(f"--signal=B:URG@{min(math.ceil(job.checkpoint.grace_s), _MAX_SIGNAL_TIME_S)}")
         return lines
+
+    def has_default_options(self, job: Job) -> bool:
+        return all(value and self._get_default(name) == value for name, value in job.options.items())
+
+    def _get_default(self, name: str) -> str:
+        """Return the value that an option has in every submission, or an empty string."""
+        letter, variable = _OPTION_ALIASES.get(name, ("", ""))
+        return _get_option(self._options, f"--{name}", letter) or os.environ.get(variable, "")
+
+    def build_pilot_size_command(self, config: PilotConfig) -> BatchSystemCommand[PilotSize | JobStatusUnknown]:
+        argv = ("sinfo", *_select_cluster(self.get_clusters()), "--all", "--exact", "-h", "-o", "%P|%c|%m|%l")
+        return BatchSystemCommand(argv, partial(self._parse_pilot_size, config), unset_env=_CLUSTERS_ENV)
+
+    def _parse_pilot_size(self, config: PilotConfig, result: HostCommandResult) -> PilotSize | JobStatusUnknown:
+        """Fill in a pilot's size from the batch options, or else so that it fits any of the partition's nodes."""
+        if result.code != NOT_STARTED_EXIT_CODE and not _was_received(result):
+            return JobStatusUnknown(_summarize_error(result.stderr) or "timed out")
+        chosen, given_cpus = self._get_default("partition"), self._get_default("cpus-per-task")
+        nodes = [
+            (int(cores), int(memory_mib), _parse_time_s(limit))
+            for name, is_default, cores, memory_mib, limit in _NODE_TYPE_PATTERN.findall(result.stdout)
+            if (name in chosen.split(",") if chosen else is_default)
+        ]
+        # If there is no such node, `sbatch` explains why.
+        cpus = config.cpus or int(given_cpus if given_cpus.isdecimal() else 0) or min(nodes, default=[1])[0]
+        shares_mib = [int(memory * _PILOT_MEMORY_SHARE / cores) * cpus for cores, memory, _ in nodes if cores >= cpus]
+        memory_mib = _parse_mib(self._get_default("mem")) or _parse_mib(self._get_default("mem-per-cpu")) * cpus
+        memory_bytes = config.memory_bytes or (memory_mib or min(shares_mib, default=0)) * _MIB
+        limit_s = min([_PILOT_TIME_S, *(limit_s for *_, limit_s in nodes if limit_s)])
+        time_s = config.time_s or _parse_time_s(self._get_default("time")) or limit_s
+        return PilotSize(cpus, memory_bytes, config.gpus, time_s)
+
+    def is_memory_kill(self, errors: bytes) -> bool:
+        return is_slurm_memory_kill(errors)
 
     def _build_memory_option(self, memory_bytes: int, job_options: Sequence[str]) -> str:
         """Request a job's memory per node, or per CPU if the user's defaults do, because some sites allow only that."""
@@ -330,6 +382,19 @@ def _get_option(options: Sequence[str], *names: str) -> str:
     """Return the last value of any of the named options, or an empty string."""
     values, _ = _split_options(options, *names)
     return values[-1] if values else ""
+
+
+def _parse_time_s(text: str) -> int:
+    """Convert a time limit in a format of sbatch(1). The result is 0 for anything else, such as `infinite`."""
+    if not (match := re.fullmatch(r"(?:(\d+)-)?(\d+)(?::(\d+))?(?::(\d+))?", text)):
+        return 0
+    units = (86400, 3600, 60, 1) if match[1] or match[4] else (0, 60, 1, 0)
+    return sum(int(number) * unit for number, unit in zip(match.groups("0"), units, strict=True))
+
+
+def _parse_mib(text: str) -> int:
+    match = re.fullmatch(r"(\d+)([KMGT]?)B?", text.upper())
+    return int(match[1]) << 10 * "KMGT".index(match[2] or "M") >> 10 if match else 0
 
 
 def _select_cluster(cluster: str) -> Sequence[str]:

@@ -187,7 +187,9 @@ def _read_verdict(directory: Path, report: JobFinished | None) -> JobFinished | 
         case ["ended", int(code), "timeout" | "rejected" | None as stopped, str() | None as error, bool(oom)] if (
             report is not None or code < 0 or stopped == "rejected"  # Only the runner's report can establish a success.
         ) and abs(code) <= disk.MAX_EXIT_CODE:
-            return replace(report or JobFinished(code, 0.0), stop_reason=stopped, error=error, out_of_memory=oom)
+            end = replace(report or JobFinished(code, 0.0), stop_reason=stopped, error=error, out_of_memory=oom)
+            # A command that handles the batch system's signal may exit with 0.
+            return replace(end, exit_code=end.exit_code or -signal.SIGKILL) if oom else end
         case _:
             return None
 
@@ -247,6 +249,9 @@ class AttemptStartEndMarkerWatcher:
             current = frozenset(os.listdir(self._directory))  # noqa: PTH208 - avoids creating a Path for each entry
         new, self._seen = current - self._seen, current
         return {name.rpartition(".")[0] for name in new}
+
+    def has_seen(self, name: str, event: str) -> bool:
+        return f"{name}.{event}" in self._seen
 
     def remove(self, name: str) -> None:
         for event in _EVENTS:

@@ -61,6 +61,7 @@ class BatchSystemTimings(NamedTuple):
         stop_grace_s: How long a runner has to obey a stop request before its job is cancelled.
         unschedulable_s: How long a job may stay unschedulable before it is given up.
         max_batch_window_s: The batching window when many jobs are already pending.
+        pilot_delay_s: How long a backlog must last for a further pilot, or be gone before one is cancelled.
         queries_per_minute: The rate limit for status queries.
         updates_per_second: The rate limit for submissions and cancellations.
     """
@@ -75,6 +76,7 @@ class BatchSystemTimings(NamedTuple):
     stop_grace_s: float = 45.0
     unschedulable_s: float = 600.0
     max_batch_window_s: float = 10.0
+    pilot_delay_s: float = 10.0
     queries_per_minute: int = 6
     updates_per_second: int = 2
 

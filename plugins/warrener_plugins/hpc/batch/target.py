@@ -111,16 +111,20 @@ class BatchTarget:
         return await asyncio.shield(starting)
 
     async def _start(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
+        try:
+            return await self._submit(ref, job, metadata)
+        except FencedError as error:
+            return JobPostponed(str(error), FENCED_RETRY_S)
+        except TaskFailedError as error:
+            if not is_disk_full(error) or self._starter.get_members(ref):
+                raise
+            return postpone_for_disk_space(error)
+
+    async def _submit(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
         attempt, result = self._poller.get_or_track(ref), None
         attempt.secrets, attempt.is_starting = job.secrets, True
         try:
             result = await self._starter.start(ref, job, metadata)
-        except FencedError as error:
-            result = JobPostponed(str(error), FENCED_RETRY_S)
-        except TaskFailedError as error:
-            if not is_disk_full(error) or self._starter.get_members(ref):
-                raise
-            result = postpone_for_disk_space(error)
         finally:
             attempt.is_starting = False
             if isinstance(result, JobHandle):

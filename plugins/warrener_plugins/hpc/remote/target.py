@@ -48,6 +48,7 @@ _STATE_ADAPTERS = {
 _MAX_CONCURRENT_STOPS = 2
 """The limit for concurrent kill requests, and separately for cleanups. A request can name many jobs."""
 _STALL_AFTER_S = 10.0
+_RELEASE_TIMEOUT_S = 15.0
 _RETRY_DELAY_S = 5.0
 _READ_TIMEOUT_S = 60.0
 """How long an output reader waits for a response. It occupies a thread while it waits."""
@@ -149,6 +150,12 @@ class RemoteTarget:
         errors = await self._call_with_retry(method, jobs=jobs)
         with translate_protocol_errors():
             return [None if error is None else str(error) for _, error in zip(jobs, errors, strict=True)]
+
+    async def release_pilots(self) -> None:
+        """Give up the pilots that have no work, if the host is connected. Otherwise they exit after their idle time."""
+        if self._channel is not None and not self._channel.is_closed:
+            with suppress(OSError, UnavailableError):
+                await asyncio.wait_for(self._channel.call("release_pilots"), _RELEASE_TIMEOUT_S)
 
     def close(self) -> None:
         """Close the channel. The remote jobs keep running."""

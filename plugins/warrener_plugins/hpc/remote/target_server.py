@@ -15,11 +15,10 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
-from warrener.core import system
 from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.files.base import AbsoluteInputs
@@ -31,15 +30,16 @@ from warrener.fs.safe_io import open_directory, open_regular_file, write_atomica
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, register_owner, survey_site
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
-from warrener.targets.base import JobHandle, JobPostponed
+from warrener.targets.base import JobHandle, JobPostponed, PilotConfig
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.interactive import offer_through_pipe, run_interactively
 from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.programs import hash_programs
 from warrener.workflows.job_inputs import SourceReader, match_source_paths
-from warrener_plugins.hpc.batch import compute_node_script
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
+from warrener_plugins.hpc.batch.job_array_files import NODE_SCRIPTS
+from warrener_plugins.hpc.batch.pilot_target import PilotTarget
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
@@ -50,12 +50,7 @@ from warrener_plugins.hpc.remote.store_server import StoreRpcHandler
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 """Marks a job that calls a Python function. See `warrener.sdk.job`."""
 _PAGE_CHARACTERS = 4 * 1024 * 1024
-_JOB_SCRIPTS = (
-    FORK_SERVER_SCRIPT,
-    Path(system.__file__),
-    *map(FORK_SERVER_SCRIPT.with_name, ("runner.py", "container_runner.py")),
-    Path(str(compute_node_script.__file__)),
-)
+_JOB_SCRIPTS = (FORK_SERVER_SCRIPT, *NODE_SCRIPTS)
 """The helper's files that are read again whenever a job starts."""
 
 
@@ -66,7 +61,8 @@ def main(options: dict[str, Any]) -> None:
     target: LocalTarget | BatchTarget
     if options["batch_system"]:
         system = SlurmBatchSystem(options["options"])
-        target = BatchTarget(
+        create = partial(PilotTarget, config=PilotConfig(*options["pilots"])) if options.get("pilots") else BatchTarget
+        target = create(
             root / "attempts",
             system,
             LocalBatchCommandRunner(options["env"]),
@@ -145,6 +141,10 @@ class _TargetRpcHandler(StoreRpcHandler):
         return await _gather_errors(
             self._target.kill(JobHandle(codec.decode_ref(ref), ""), reason) for ref, reason in jobs
         )
+
+    async def release_pilots(self) -> None:
+        if isinstance(self._target, PilotTarget):
+            await self._target.close()
 
     async def list_jobs(self, after: str) -> Any:
         """Return one page of the jobs on this host: the next ones whose directory names sort after `after`.

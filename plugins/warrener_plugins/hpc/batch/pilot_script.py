@@ -1,0 +1,292 @@
+"""The command of a pilot: it takes attempts from a queue in the shared directory, and forks a runner for each.
+
+    python -I -S pilot_script.py <the pilot's attempt directory> <queue> <attempts> <PilotSize as JSON> <idle seconds>
+
+Each entry of the queue is a file with a `PilotRequest`. Its name is a sort key, a dot, and the attempt's name. Several
+pilots read one queue, and claim an attempt as any batch job does. A pilot has two files of its own:
+
+    usage   the fields of `PilotUsage`; it is updated before the worker is told that an attempt has started or ended
+    drain   the worker creates this to make the pilot exit as soon as it is idle
+
+Like the runner, this script must not import warrener.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import shutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING or __package__:
+    from warrener.core import system
+    from warrener.targets import runner
+    from warrener_plugins.hpc.batch import compute_node_script
+else:
+    sys.path.append(str(Path(__file__).parent))
+    import compute_node_script
+    import runner
+    import system
+
+_MIN_POLL_S, _MAX_POLL_S = 0.05, 2.0
+_USAGE_INTERVAL_S = 10.0
+_GPU_VARIABLES = (
+    "SLURM_JOB_GPUS",
+    "CUDA_VISIBLE_DEVICES",
+    "ROCR_VISIBLE_DEVICES",
+    "GPU_DEVICE_ORDINAL",
+    "ZE_AFFINITY_MASK",
+)
+
+
+class PilotSize(NamedTuple):
+    """An amount of a pilot's resources. The memory is 0 on a cluster that does not allocate it."""
+
+    cpus: int
+    memory_bytes: int
+    gpus: int
+    time_s: float
+
+    def covers(self, need: PilotSize) -> bool:
+        return all(wanted <= available for wanted, available in zip(need, self, strict=True))
+
+    def subtract(self, need: PilotSize) -> PilotSize:
+        """Return what a job leaves for others. It takes none of their time."""
+        cpus, memory_bytes, gpus = (max(0, self[index] - need[index]) for index in range(3))
+        return PilotSize(int(cpus), int(memory_bytes), int(gpus), self.time_s)
+
+
+class PilotRequest(NamedTuple):
+    """An attempt's request for a place in a pilot. `entry` is its path in the queue."""
+
+    entry: str
+    need: PilotSize
+    has_secrets: bool
+
+    @property
+    def attempt(self) -> str:
+        return self.entry.rpartition(".")[2]
+
+    @staticmethod
+    def read(path: Path) -> PilotRequest | None:
+        """Return the request in a file, or `None` if that is missing or damaged."""
+        with suppress(OSError, ValueError, TypeError, OverflowError):
+            entry, (cpus, memory_bytes, gpus, time_s), has_secrets = json.loads(runner.read_text(str(path)))
+            need = PilotSize(int(cpus), int(memory_bytes), int(gpus), float(time_s))
+            return PilotRequest(str(entry), need, bool(has_secrets))
+        return None
+
+
+def select_next(queue: Iterable[PilotRequest], total: PilotSize, running: Iterable[PilotSize]) -> PilotRequest | None:
+    """Return the request that a pilot should start now, if any. `total` has the time that the pilot has left.
+
+    The first request that must wait for others to finish reserves its resources, so that small jobs cannot starve it.
+    """
+    free, is_reserved = total, False
+    for need in running:
+        free = free.subtract(need)
+    for request in queue if free.cpus else ():
+        if free.covers(request.need):
+            return request
+        if not is_reserved and total.covers(request.need):
+            free, is_reserved = free.subtract(request.need), True
+    return None
+
+
+class _RunningJob(NamedTuple):
+    """A claimed attempt. Its cores and GPUs are positions among those of the pilot."""
+
+    request: PilotRequest
+    directory: Path
+    cores: Sequence[int]
+    gpus: Sequence[int]
+    marker: int
+
+
+class Pilot:
+    """Runs attempts until it has been idle for `idle_s`, or is terminated. Its working directory has its own files."""
+
+    def __init__(self, queue: Path, attempts: Path, size: PilotSize, idle_s: float) -> None:
+        self._queue, self._attempts, self._idle_s = queue, attempts, idle_s
+        # Slurm may grant more cores than were requested, or less time.
+        time_s = min(size.time_s, float(os.environ.get("SLURM_JOB_END_TIME", "inf")) - time.time())
+        self._size = size._replace(cpus=int(os.environ.get("SLURM_CPUS_ON_NODE", size.cpus)), time_s=time_s)
+        self._owner = f"{Path.cwd().name} {runner.read_text('owner').partition(' ')[2]}"
+        self._wakeup = runner.set_up_process()
+        system.set_subreaper(enabled=False)
+        self._preemption = runner.StepPreemptionDetector()
+        self._requests: dict[str, PilotRequest | None] = {}
+        self._running: dict[int, _RunningJob] = {}
+        self._started_s = self._changed_s = self._counted_s = time.monotonic()
+        self._job_count, self._busy_cpu_s = 0, 0.0
+
+    def run(self) -> None:
+        self._write_usage()
+        while True:
+            self._reap()
+            is_stopping = signal.SIGTERM in runner.RECEIVED_SIGNALS
+            if not is_stopping:
+                self._start_jobs()
+            quiet_s = time.monotonic() - self._changed_s
+            # Whatever an idle pilot leaves in the queue needs more time than it has left, and so needs a new pilot.
+            if not self._running and (
+                is_stopping or self._requests or quiet_s > self._idle_s or Path("drain").exists()
+            ):
+                break
+            if time.monotonic() - self._counted_s > _USAGE_INTERVAL_S:
+                self._write_usage()
+                self._wake_stopped_runners()
+            # New jobs are most likely just after others have ended. At other times, the file server is spared.
+            if select.select([self._wakeup], [], [], min(max(_MIN_POLL_S, quiet_s / 10), _MAX_POLL_S))[0]:
+                os.read(self._wakeup, runner.CHUNK_BYTES)
+        if self._requests and not (self._job_count or is_stopping):
+            sys.exit(f"no waiting task fits the {self._size.cpus} cores and {self._size.time_s:.0f} s that it has got")
+
+    def _iter_requests(self) -> Iterator[PilotRequest]:
+        for name in list(self._requests):
+            if request := self._requests[name] or PilotRequest.read(self._queue / name):
+                self._requests[name] = request
+                yield request._replace(entry=str(self._queue / name))
+            else:
+                del self._requests[name]
+
+    def _start_jobs(self) -> None:
+        if sum(len(job.cores) for job in self._running.values()) >= self._size.cpus:
+            return
+        with suppress(OSError):  # The running jobs may outlast an outage of the file server.
+            self._requests = {name: self._requests.get(name) for name in sorted(os.listdir(self._queue))}  # noqa: PTH208
+        total = self._size._replace(time_s=self._size.time_s - (time.monotonic() - self._started_s))
+        while request := select_next(
+            self._iter_requests(), total, [job.request.need for job in self._running.values()]
+        ):
+            del self._requests[Path(request.entry).name]
+            if signal.SIGTERM not in runner.RECEIVED_SIGNALS and self._claim(request):
+                self._start(request)
+
+    def _claim(self, request: PilotRequest) -> bool:
+        try:
+            is_claimed = compute_node_script.claim_attempt(str(self._attempts / request.attempt), self._owner)
+        except OSError as error:
+            if (self._attempts / request.attempt).exists():
+                if not self._running:
+                    sys.exit(f"cannot claim a task: {error}")
+                return False
+            is_claimed = False
+        runner.remove_file(request.entry)
+        return is_claimed
+
+    def _start(self, request: PilotRequest) -> None:
+        directory, others = self._attempts / request.attempt, self._running.values()
+        cores = sorted(set(range(self._size.cpus)).difference(*(job.cores for job in others)))
+        gpus = sorted(set(range(self._size.gpus)).difference(*(job.gpus for job in others)))
+        marker = int.from_bytes(os.urandom(7), "big")
+        job = _RunningJob(request, directory, cores[: request.need.cpus], gpus[: request.need.gpus], marker)
+        self._job_count += 1
+        self._write_usage()
+        self._preemption.reset()
+        try:
+            pid = os.fork()
+        except OSError as error:
+            self._finish(job, f"the pilot cannot start a process: {error}\n")
+            return
+        if pid == 0:
+            try:
+                self._become_runner(job)
+            except BaseException:  # noqa: BLE001 - the child must never return to the pilot's loop
+                runner.write_atomically("runner.log", traceback.format_exc())
+            finally:
+                os._exit(0)
+        self._running[pid], self._changed_s = job, time.monotonic()
+
+    def _become_runner(self, job: _RunningJob) -> None:
+        os.chdir(job.directory)
+        system.set_process_title(b"runner " + bytes(job.directory))
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        secrets = compute_node_script.announce_start(has_secrets=job.request.has_secrets)
+        wakeup = runner.set_up_process()
+        if signal.SIGTERM in runner.RECEIVED_SIGNALS or not runner.claim_attempt():
+            return
+        spec = runner.read_spec() | {"process_marker": [b"%d" % job.marker]}
+        del spec["end_event_file"]
+        if job.request.need.memory_bytes:
+            spec["max_memory_bytes"] = [b"%d" % job.request.need.memory_bytes]
+        self._restrict_to_share(job)
+        with ExitStack() as stack:
+            with suppress(KeyError, OSError):  # Scripts assume that no other job uses the one that the cluster sets.
+                os.environ["TMPDIR"] = own = tempfile.mkdtemp(dir=os.environ["TMPDIR"])
+                stack.callback(shutil.rmtree, own, ignore_errors=True)
+            runner.create_runner(spec, secrets.split(b"\0")[:-2], wakeup).run_in_pilot(self._preemption)
+
+    def _restrict_to_share(self, job: _RunningJob) -> None:
+        """Make this process look like a batch job that has only one attempt's resources."""
+        env, cpus = os.environ, str(len(job.cores))
+        if env.get("OMP_NUM_THREADS", "") in (env.get("SLURM_CPUS_PER_TASK"), str(self._size.cpus)):
+            env["OMP_NUM_THREADS"] = cpus
+        env.update(SLURM_CPUS_PER_TASK=cpus, SRUN_CPUS_PER_TASK=cpus, SLURM_CPUS_ON_NODE=cpus)
+        env.update(SLURM_JOB_CPUS_PER_NODE=cpus, SLURM_OVERLAP="1")
+        env.pop("SLURM_TRES_PER_TASK", None)
+        if memory_bytes := job.request.need.memory_bytes:
+            env.pop("SLURM_MEM_PER_CPU", None)
+            env["SLURM_MEM_PER_NODE"] = str(max(1, memory_bytes >> 20))
+        if self._size.gpus:
+            env["SLURM_GPUS_ON_NODE"] = str(len(job.gpus))
+            for name in env.keys() & _GPU_VARIABLES:
+                env[name] = ",".join(gpu for index, gpu in enumerate(env[name].split(",")) if index in job.gpus)
+        system.restrict_cpus(list(job.cores), self._size.cpus)
+
+    def _reap(self) -> None:
+        while self._running and (pid := os.waitpid(-1, os.WNOHANG)[0]):
+            self._write_usage()
+            self._finish(self._running.pop(pid))
+            self._changed_s = time.monotonic()
+
+    def _finish(self, job: _RunningJob, problem: str = "") -> None:
+        """Tell the worker that an attempt has ended. If its runner has died, first kill what that has left behind."""
+        if not (job.directory / "exit.json").exists():
+            deadline_s = time.monotonic() + runner.KILL_TIMEOUT_S
+            while time.monotonic() < deadline_s and (left := _list_marked(job.marker)):
+                for pid in left:
+                    runner.send_signal(pid, signal.SIGKILL)
+        sys.stderr.write(problem)
+        with suppress(OSError):  # This needs no disk space. Without it, the attempt is lost when the pilot ends.
+            os.link(job.directory / "owner", job.directory / "released")
+        compute_node_script.write_event(str(job.directory), "ended")
+
+    def _wake_stopped_runners(self) -> None:
+        for pid, job in self._running.items():
+            if (job.directory / "stop").exists():
+                runner.send_signal(pid, signal.SIGCONT)  # The job may have suspended its runner.
+
+    def _write_usage(self) -> None:
+        now_s = time.monotonic()
+        self._busy_cpu_s += (now_s - self._counted_s) * sum(len(job.cores) for job in self._running.values())
+        self._counted_s = now_s
+        with suppress(OSError):
+            usage = self._size.cpus, self._job_count, now_s - self._started_s, self._busy_cpu_s
+            runner.write_atomically("usage", json.dumps(usage))
+
+
+def _list_marked(marker: int) -> list[int]:
+    marked = (pid for pid in system.list_pids() if system.has_process_marker(pid, marker))
+    return [pid for pid in marked if system.ProcessStatus(pid).is_running]
+
+
+def main(directory: str, queue: str, attempts: str, size: str, idle_s: str) -> None:
+    """Run a pilot. The module's docstring describes the arguments."""
+    os.chdir(directory)
+    for number in (signal.SIGUSR1, signal.SIGUSR2):  # The user's batch options may request a warning signal.
+        signal.signal(number, lambda *_: None)
+    Pilot(Path(queue), Path(attempts), PilotSize(*json.loads(size)), float(idle_s)).run()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

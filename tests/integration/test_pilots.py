@@ -1,0 +1,200 @@
+"""Pilots on a real Slurm cluster with two nodes, which enforces memory by polling."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+
+from tests.support.job_executor_harness import JobExecutorHarness
+from tests.support.servers.slurm import SlurmServer
+from tests.support.slurm import FAST_TIMEOUTS, make_batch_target
+from tests.support.waiting import wait_until
+from warrener.targets.base import Job, JobHandle, JobLost, JobResources, PilotConfig
+from warrener_plugins.testing.targets import REF, read_output, start_job, wait_for_end
+
+WAITS = "touch started; until [ -e go ]; do sleep 0.1; done"
+GROWS = "{ head -c 300M /dev/zero; sleep 60; } | tail"
+POLLING = {
+    "JobAcctGatherType": "jobacct_gather/linux",
+    "JobAcctGatherParams": "OverMemoryKill",
+    "JobAcctGatherFrequency": 1,
+}
+
+
+@pytest.fixture(scope="module")
+def slurm() -> Iterator[SlurmServer]:
+    with TemporaryDirectory(prefix="warrener-slurm-") as name:
+        server = SlurmServer(Path(name), nodes=2, cpus=4, gpus=2, extra_config=POLLING)
+        try:
+            server.start()
+            yield server
+        finally:
+            server.stop()
+
+
+class Cluster:
+    """A target with pilots, and Slurm's records of its jobs."""
+
+    def __init__(self, slurm: SlurmServer, directory: Path) -> None:
+        self.slurm, self.directory, self._count = slurm, directory, 0
+        self.restart()
+
+    def restart(self, *options: str, max_count: int = 1, **config: Any) -> None:
+        timeouts, pilots = FAST_TIMEOUTS._replace(resubmit_delay_s=30), PilotConfig(max_count, **config)
+        self.target: Any = make_batch_target(
+            self.directory / "site", self.slurm.env, timeouts, options=options, pilots=pilots
+        )
+
+    async def start(self, script: str, **fields: Any) -> JobHandle:
+        self._count += 1
+        return await start_job(
+            self.target, Job(["bash", "-c", script], self.directory, **fields), REF._replace(n=self._count)
+        )
+
+    async def finish(self, job: JobHandle) -> Any:
+        return await wait_for_end(self.target, job)
+
+    async def get_output(self, job: JobHandle) -> str:
+        assert (await self.finish(job)).exit_code == 0
+        return (await read_output(self.target, job))["stdout"].strip()
+
+    async def wait_for_status(self, job: JobHandle, text: str) -> Any:
+        return (await wait_until(lambda: self.target.poll([job], 0), lambda seen: text in repr(seen)))[job.ref]
+
+    def list_states(self) -> list[str]:
+        lines = self.slurm.run("squeue", "-h", "-r", "-t", "all", "-o", "%T %Z").splitlines()
+        return [line.split()[0] for line in lines if f"{self.directory}/" in line]
+
+
+@pytest.fixture
+async def cluster(slurm: SlurmServer, tmp_path: Path) -> AsyncIterator[Cluster]:
+    yield (cluster := Cluster(slurm, tmp_path))
+    await cluster.target.close()
+    slurm.run("scancel", "--user=root")
+
+
+async def test_chain_uses_one_pilot_which_exits_when_the_worker_stops(cluster: Cluster) -> None:
+    cluster.restart(max_count=4, idle_s=600)
+    ends = [await cluster.finish(await cluster.start("true")) for _ in range(20)]
+    assert [end.pilot.jobs for end in ends] == list(range(1, 21))
+    await cluster.target.close()
+    await wait_until(lambda: cluster.list_states() == ["COMPLETED"])
+
+
+async def test_pilots_follow_the_backlog_up_to_the_maximum_and_exit_when_idle(cluster: Cluster) -> None:
+    cluster.restart(max_count=3, cpus=2, idle_s=1)
+    jobs = [await cluster.start(WAITS) for _ in range(20)]
+    await cluster.wait_for_status(jobs[-1], "3 of at most 3 running")
+    (cluster.directory / "go").touch()
+    await wait_until(lambda: cluster.list_states() == ["COMPLETED"] * 3)
+
+
+async def test_jobs_start_by_priority_and_then_in_order(cluster: Cluster) -> None:
+    cluster.restart(cpus=1)
+    await cluster.wait_for_status(await cluster.start(WAITS), "phase='running'")
+    jobs = [await cluster.start(f"printf {n} >>order", priority=level) for n, level in enumerate((4, 0, 9, 4, 9))]
+    (cluster.directory / "go").touch()
+    await cluster.finish(jobs[1])
+    assert (cluster.directory / "order").read_text() == "24031"
+
+
+async def test_no_gpu_is_used_twice_at_once(cluster: Cluster) -> None:
+    cluster.restart(gpus=2)
+    script = "set -e; set -- ${CUDA_VISIBLE_DEVICES//,/ }; mkdir x$$ $@; sleep 0.3; rmdir x$$ $@; echo $#"
+    jobs = [await cluster.start(script, resources=JobResources(gpus=int(count))) for count in "11021101"]
+    assert "".join([await cluster.get_output(job) for job in jobs]) == "11021101"
+
+
+async def test_neighbours_outlive_a_job_that_is_too_large_or_is_cancelled_or_kills_its_runner(cluster: Cluster) -> None:
+    neighbour, cancelled = await cluster.start(f"{WAITS}; flock -n lock true"), await cluster.start("sleep 600")
+    end = await cluster.finish(await cluster.start(GROWS, resources=JobResources(memory_bytes=2**26)))
+    assert end.out_of_memory
+    await cluster.target.kill(cancelled, "cancelled")
+    assert (await cluster.finish(cancelled)).stop_reason == "cancelled"
+    escapes = await cluster.start('setsid flock lock sh -c "kill -KILL $PPID; sleep 600"  & wait')
+    assert isinstance(await cluster.finish(escapes), JobLost)
+    (cluster.directory / "go").touch()
+    assert (await cluster.get_output(neighbour), cluster.list_states()) == ("", ["RUNNING"])
+
+
+async def test_job_that_fits_no_pilot_is_an_ordinary_job(cluster: Cluster) -> None:
+    cluster.restart("-p", "main", cpus=1, time_s=600)
+    requests = [{"cpus": 2}, {"memory_bytes": 2**32}, {"gpus": 1}, {"nodes": 2}]
+    cases: list[Any] = [{"resources": JobResources(**request)} for request in requests]
+    cases += [{"timeout_s": 600}, {"options": {"nice": "1"}}, {"options": {"partition": "main"}, "timeout_s": 500}]
+    ends = [await cluster.finish(job) for job in [await cluster.start("true", **fields) for fields in cases]]
+    assert [(end.exit_code, end.pilot is None) for end in ends] == [(0, True)] * 6 + [(0, False)]
+
+
+async def test_job_waits_for_a_pilot_with_enough_time_left(cluster: Cluster) -> None:
+    cluster.restart(time_s=30, idle_s=600)
+    first = await cluster.finish(await cluster.start("sleep 5"))
+    assert (await cluster.finish(await cluster.start("true", timeout_s=26))).job_id != first.job_id
+
+
+async def test_task_that_outlasts_its_pilot_is_repeated_as_an_ordinary_job(cluster: Cluster) -> None:
+    cluster.restart(time_s=5)
+    job = await cluster.start("trap 'exit 0' TERM; sleep 99 & wait")
+    assert (await cluster.finish(job)).can_requeue
+    again = await start_job(cluster.target, Job(["true"], cluster.directory), job.ref._replace(attempt=9))
+    assert (await cluster.finish(again)).pilot is None
+
+
+@pytest.mark.parametrize("command", ["scancel", "scancel --full --signal=KILL", "scontrol requeue"])
+async def test_end_of_a_pilot_loses_only_its_running_jobs(cluster: Cluster, command: str) -> None:
+    cluster.restart(cpus=1)
+    running = await cluster.start(f"trap 'exit 0' TERM; flock lock bash -c '{WAITS}'")
+    waiting = await cluster.start("flock -n lock echo free")
+    job_id = (await cluster.wait_for_status(running, "phase='running'")).job_id
+    await wait_until((cluster.directory / "started").exists)
+    cluster.slurm.run(*command.split(), job_id)
+    assert (await cluster.finish(running)).can_requeue
+    assert await cluster.get_output(waiting) == "free"
+    await wait_until(lambda: "PENDING" not in cluster.list_states())
+
+
+async def test_projects_never_share_a_pilot(cluster: Cluster) -> None:
+    a, b, again = [(await cluster.finish(await cluster.start("true", project=name))).job_id for name in "aba"]
+    assert a == again != b
+
+
+async def test_restarted_worker_reuses_only_pilots_that_have_its_variables(cluster: Cluster, monkeypatch) -> None:
+    seen = []
+    for seed in "112":
+        monkeypatch.setenv("SEED", seed)
+        cluster.restart(idle_s=600)
+        seen.append(await cluster.get_output(await cluster.start("echo $SEED")))
+    assert (seen, len(cluster.list_states())) == (["1", "1", "2"], 2)
+
+
+async def test_pending_pilot_is_explained_and_is_cancelled_when_the_work_ends(cluster: Cluster) -> None:
+    cluster.restart("--begin=now+1hour")
+    await cluster.wait_for_status(job := await cluster.start("true"), "queued in Slurm (BeginTime)")
+    await cluster.target.kill(job, "cancelled")
+    assert (await cluster.finish(job)).never_started
+    await wait_until(lambda: cluster.list_states() == ["CANCELLED"])
+
+
+@pytest.mark.parametrize(
+    ("option", "message", "job_count"),
+    [("--partition=nowhere", "Invalid partition name", 0), ("--export=ALL,BASH_ENV={}/profile", "broken profile", 4)],
+)
+async def test_pilot_that_cannot_start_fails_its_jobs_with_the_reason(cluster, option, message, job_count) -> None:
+    (cluster.directory / "profile").write_text("echo broken profile >&2; exit 1")
+    cluster.restart(option.format(cluster.directory))
+    for _ in range(2):
+        end = await cluster.finish(await cluster.start("true"))
+        assert end.stop_reason == "rejected"
+        assert message in end.error
+    assert len(cluster.list_states()) == job_count  # Slurm also records a request that excluded both nodes.
+
+
+@pytest.mark.parametrize("script", [GROWS, f"trap 'exit 0' TERM; {GROWS} & wait", f"srun bash -c '{GROWS}' || exit 1"])
+async def test_ordinary_job_that_polling_kills_for_its_memory_has_the_cause_oom(slurm, tmp_path, script: str) -> None:
+    worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env))
+    failed = await worker.expect_failure(worker.make_assignment(script, resources={"memory": "64Mi"}))
+    assert failed.cause == "oom", (failed, worker.output)
