@@ -88,7 +88,7 @@ LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
 PREEMPTION_QUERY_TIMEOUT_S = 30.0
-MIN_WARNING_GRACE_S = 60  # Slurm looks for jobs that need their warning signal only twice a minute.
+MIN_POLLED_GRACE_S, POLLS_PER_GRACE = 60, 4  # Polling for a shorter grace time would burden the controller.
 IGNORES_SIGTERM_NOTE = (
     b"note: this job ignores SIGTERM, with which Slurm preempts jobs here, so that it can get its checkpoint signal; "
     b"if it stops its own processes with SIGTERM, use `checkpoint: {signal: TERM}`\n"
@@ -383,12 +383,12 @@ def is_job_preempted() -> bool:
     return any(b"T" in word and word.translate(None, b"-T:").isdigit() for word in words)
 
 
-def may_preempt_without_warning() -> bool:
-    """Return whether Slurm may terminate this job's processes before it has sent the signal of `sbatch --signal`."""
+def read_preemption_grace_s() -> int | None:
+    """Return the grace time of this job's partition, or `None` if Slurm does not terminate jobs to preempt them."""
     partition = os.environ.get("SLURM_JOB_PARTITION", "")
     fields = dict(map(_split_pair, query_slurm("scontrol", "--all", "show", "partition", partition)))
     modes, grace_s = fields.get(b"PreemptMode", b""), int(fields.get(b"GraceTime", 0))
-    return (b"CANCEL" in modes or b"REQUEUE" in modes) and grace_s < MIN_WARNING_GRACE_S
+    return grace_s if b"CANCEL" in modes or b"REQUEUE" in modes else None
 
 
 def is_slurm_memory_kill(output: bytes) -> bool:
@@ -455,7 +455,7 @@ class JobRunner:
         self._reserved_fd = reserve_space()
         self._is_batch_job = self._is_suspended = self._ignores_sigterm = False
         self._pilot_usage: ResourceUsageMonitor | None = None
-        self._earlier_oom_kills = 0
+        self._earlier_oom_kills, self._preemption_poll_s = 0, float("inf")
         self._preemption: StepPreemptionDetector | None = None
         self._last_running = self._started  # The latest time at which the job is known not to have been suspended.
         self._continued = float("-inf")  # When the last SIGCONT arrived.
@@ -501,8 +501,7 @@ class JobRunner:
         self._usage.include_batch_job()
         self._preemption = StepPreemptionDetector() if "SLURM_ARRAY_TASK_ID" in os.environ else None
         if self._checkpoint_signal and self._preemption is not None:
-            signal.signal(signal.SIGURG, lambda *_: None)
-            self._ignores_sigterm = self._checkpoint_signal != signal.SIGTERM and may_preempt_without_warning()
+            self._prepare_for_preemption()
         if is_time_reduced and self._timeout_s is not None:
             after_s = min(self._after_timeout_s or 0.0, self._timeout_s / 10)
             self._timeout_s -= min(self._checkpoint_grace_s + self._grace_s + after_s, self._timeout_s / 2)
@@ -511,6 +510,18 @@ class JobRunner:
         if "before" in self._parts and len(self._part_results) == 1 and code == self._skip_exit:
             code = 0
         return 128 - code if code < 0 else code or int(bool(self._stop_reason or self._error))
+
+    def _prepare_for_preemption(self) -> None:
+        """Make sure that the command is still alive when it is told to save its checkpoint.
+
+        Slurm does not tell a batch script that its grace time has begun, not even with `--signal`, so the runner polls.
+        Without that time, the only warning is a SIGTERM to every process, which the command must survive.
+        """
+        grace_s = read_preemption_grace_s()
+        if grace_s is not None and grace_s >= MIN_POLLED_GRACE_S:
+            self._preemption_poll_s = grace_s / POLLS_PER_GRACE
+        elif grace_s is not None:
+            self._ignores_sigterm = self._checkpoint_signal != signal.SIGTERM
 
     def run_in_pilot(self, preemption: StepPreemptionDetector) -> None:
         """Run the attempt in a batch job that other attempts share."""
@@ -674,7 +685,7 @@ class JobRunner:
             os._exit(127)
 
     def _supervise(self) -> None:
-        last_heartbeat = last_stop_check = time.monotonic()
+        last_heartbeat = last_stop_check = last_preemption_check = time.monotonic()
         heartbeat_interval_s = (
             HEARTBEAT_INTERVAL_S
             if self._stop_poll_interval_s is None
@@ -693,6 +704,9 @@ class JobRunner:
             if self._stop_poll_interval_s is not None and now >= last_stop_check + self._stop_poll_interval_s:
                 last_stop_check = now
                 self._check_stop(signalled=False)
+            if now >= last_preemption_check + self._preemption_poll_s:
+                self._check_stop(signalled=is_job_preempted())
+                last_preemption_check = time.monotonic()
             if self._no_children or (self._kill_at is not None and now >= self._kill_at):
                 return
             if self._status is not None:
@@ -702,10 +716,7 @@ class JobRunner:
                 self._check_deadlines(now)
             for pipe, _ in self._poll.poll(self._get_poll_timeout_ms()):
                 if pipe == self._wakeup:
-                    received = self._read_signals()
-                    self._check_stop(
-                        signalled=signal.SIGTERM in received or (signal.SIGURG in received and is_job_preempted())
-                    )
+                    self._check_stop(signalled=signal.SIGTERM in self._read_signals())
                 elif not self._pump(pipe):
                     self._poll.unregister(pipe)
 

@@ -162,7 +162,7 @@ class PilotTarget(BatchTarget):
         attempt.secrets, self._changed_s = job.secrets, time.monotonic()
         self._keep_managing()
         # A started job should run even if this process exits now.
-        while attempt.state is _QUEUED and not attempt.pool.has_answer and time.monotonic() < until_s:
+        while attempt.state is _QUEUED and not attempt.pool.has_answer and time.monotonic() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(self._timeouts.batch_window_s)
         return JobHandle(ref, metadata)
 

@@ -145,7 +145,6 @@ _NODE_TYPE_PATTERN = re.compile(r"^([^|*\s]+)(\*?)\|([1-9]\d*)\+?\|(\d+)\+?\|(\S
 _PILOT_TIME_S = 4 * 3600
 _PILOT_MEMORY_SHARE = 0.9
 """Sites reserve some of a node's memory for its operating system."""
-_MAX_SIGNAL_TIME_S = 65535
 _CLUSTERS_ENV = ("SLURM_CLUSTERS",)
 
 _INTERFERING_ENV_PATTERN = re.compile(
@@ -207,9 +206,6 @@ class SlurmBatchSystem:
             lines.append(f"--tmp={math.ceil(resources.disk_bytes / _MIB)}M")
         if job.timeout_s is not None:
             lines.append(f"--time={math.ceil((job.timeout_s + _compute_extra_time_s(job)) / 60)}")
-        if job.checkpoint is not None and not _get_option(self._options, "--signal"):
-            # A preemption's grace time moves the job's end forward, so this warns the runner before that end.
-            lines.append(f"--signal=B:URG@{min(math.ceil(job.checkpoint.grace_s), _MAX_SIGNAL_TIME_S)}")
         return lines
 
     def has_default_options(self, job: Job) -> bool:
