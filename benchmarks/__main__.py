@@ -130,6 +130,13 @@ async def _run_locality(options: argparse.Namespace, _: Path) -> None:
         _print_metrics(options, locality(Path(file)))
 
 
+async def _run_pilots(options: argparse.Namespace, directory: Path) -> None:
+    """Count the Slurm jobs of runs with pilots, and compare 200 trivial tasks with and without them."""
+    from benchmarks.pilots import measure_pilots
+
+    _print_metrics(options, await asyncio.to_thread(measure_pilots, directory, options.tasks or 200))
+
+
 async def _run_kubernetes(options: argparse.Namespace, directory: Path) -> None:
     """Measure the delay that Warrener adds before a Kubernetes Job is created, and after its Pod ends."""
     from benchmarks.kubernetes import measure_delays
@@ -176,6 +183,7 @@ async def _run_s3(options: argparse.Namespace, directory: Path) -> None:
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
     "locality": _run_locality,
     "snakemake": _run_snakemake,
+    "pilots": _run_pilots,
     "kubernetes": _run_kubernetes,
     "cache": _run_cache,
     "s3": _run_s3,

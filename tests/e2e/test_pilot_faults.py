@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 import psutil
 import pytest
 
-from tests.e2e.test_target_flag import CLUSTER, Project, project  # noqa: F401 - a fixture
+from tests.support.cluster_project import CLUSTER, Project, open_project
 from tests.support.sampling import RUN_ALL, SEED
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
@@ -25,7 +25,7 @@ SCRIPT = """\
 cd; exec 9>lock{{ item }}; flock -n 9 || echo {{ item }} >>twice
 trap 'exit 0' TERM
 echo $$ $SLURM_JOB_ID $SLURMD_NODENAME >>started
-until [ -e gate$(( {{ item }} / 10 )) ]; do sleep 0.5; done
+until [ -e gate{{ item // 10 }} ]; do sleep 0.5; done
 sleep 1; touch done{{ item }}
 """
 
@@ -42,7 +42,13 @@ def slurm() -> Iterator[SlurmServer]:
             server.stop()
 
 
-def test_no_task_is_lost_or_runs_twice_at_once_and_no_pilot_is_left(project: Project, slurm: SlurmServer) -> None:  # noqa: F811
+@pytest.fixture
+def project(slurm: SlurmServer) -> Iterator[Project]:
+    with open_project(slurm) as project:
+        yield project
+
+
+def test_no_task_is_lost_or_runs_twice_at_once_and_no_pilot_is_left(project: Project, slurm: SlurmServer) -> None:
     home, argv = project.remote_home, ("warrener", "run", "w.yaml", "--target", CLUSTER, "--pilots", "2", "--quiet")
     project.write("w.yaml", tasks={"t": {"for_each": list(range(TASK_COUNT)), "shell": SCRIPT, "retries": 0}})
     commands = [project.start(*argv)]

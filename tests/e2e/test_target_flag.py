@@ -3,94 +3,31 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from tests.support import executor_uses
 from tests.support.account import get_ordinary_account
+from tests.support.cluster_project import CLUSTER, Project, open_project
 from tests.support.servers.slurm import SlurmServer
-from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until_sync
-from warrener.client.state_directory import read_record
 
 pytestmark = [pytest.mark.ssh, pytest.mark.timeout(600)]
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-CLUSTER = "slurm+ssh://HPC"
 WHERE = 'echo "${SLURM_JOB_ID:+slurm} $HOME"'
-
-
-@dataclass
-class Project:
-    """A directory on the user's machine. The SSH alias `HPC` leads to a host with another home directory."""
-
-    directory: Path
-    remote_home: Path
-    env: dict[str, str]
-
-    def start(self, *argv: object, **env: str) -> subprocess.Popen[str]:
-        account = get_ordinary_account()
-        argv = (account.python, "-m", "warrener_services.cli", *argv[1:]) if argv[0] == "warrener" else argv
-        return subprocess.Popen(
-            account.wrap_command(*argv), cwd=self.directory, env=self.env | env, text=True, stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-        )  # fmt: skip
-
-    def run(self, *argv: object, exit_code: int = 0, **env: str) -> str:
-        process = self.start(*argv, **env)
-        try:
-            output, _ = process.communicate(timeout=300)
-        finally:
-            process.kill()
-        print(*argv, f"\n{output}")  # noqa: T201
-        assert process.returncode == exit_code, output
-        return output
-
-    def write(self, name: str, **workflow: object) -> None:
-        (self.directory / name).write_text(json.dumps({"workflow": "w", **workflow}))
-
-    def read_lines(self, name: str) -> list[str]:
-        path = self.directory / name
-        return path.read_text().splitlines() if path.exists() else []
-
-    def kill_server(self) -> None:
-        if record := read_record(self.directory / ".warrener"):
-            with suppress(ProcessLookupError):
-                os.kill(record.pid, signal.SIGKILL)
-
-    def wait_for_server_exit(self) -> None:
-        wait_until_sync(lambda: read_record(self.directory / ".warrener") is None, timeout_s=200)
 
 
 @pytest.fixture
 def project(slurm: SlurmServer) -> Iterator[Project]:
-    account = get_ordinary_account()
-    directory, remote = account.make_directory(), account.make_directory()
-    sshd = SshServer(remote / "sshd", user=account.name, SetEnv=f"HOME={remote} SLURM_CONF={slurm.env['SLURM_CONF']}")
-    sshd.start()
-    config = sshd.client / "config"
-    config.write_text(f"Host HPC\n  HostName 127.0.0.1\n  Port {sshd.port}\n{config.read_text()}")
-    subprocess.run(["chown", "-R", account.name, sshd.client], check=True)
-    env = {"HOME": str(directory), "PATH": f"{account.python.parent}:/usr/bin:/bin", "WARRENER_SSH": str(sshd.client)}
-    env["WARRENER_IDLE_TIMEOUT"] = "0"
-    project = Project(directory, remote, {**slurm.env, **env, "WARRENER_LOAD_THROTTLE": "false", "COLUMNS": "200"})
-    try:
+    with open_project(slurm) as project:
         yield project
-    finally:
-        (directory / "go").touch()
-        project.kill_server()
-        sshd.stop()
-        print(*project.read_lines(".warrener/server.log"), sep="\n")  # noqa: T201
-    assert not any(line.startswith("Traceback") for line in project.read_lines(".warrener/server.log"))
 
 
 @pytest.mark.samtools

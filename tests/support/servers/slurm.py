@@ -126,7 +126,6 @@ SlurmdSpoolDir={directory}/spool-%n
 SlurmctldPidFile={directory}/slurmctld.pid
 SlurmdPidFile={directory}/slurmd-%n.pid
 SlurmdParameters=config_overrides
-SchedulerParameters=sched_min_interval=20000,batch_sched_delay=0
 ReturnToService=2
 MailProg=/bin/true
 {more}
@@ -155,6 +154,7 @@ class SlurmServer:
         self._gpus, self._primary, self._name = gpus, primary, "second" if primary else "trial"
         accounting = (primary or self).accounting
         settings = {**(extra_config or {}), **(accounting.settings if accounting is not None else {})}
+        settings.setdefault("SchedulerParameters", "sched_min_interval=20000,batch_sched_delay=0")
         if gpus:
             settings["GresTypes"] = "gpu"
         self._requeue_s = requeue_s
