@@ -29,7 +29,6 @@ from pydantic import (
 )
 
 from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
-from warrener.config.pilots import parse_pilots
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
@@ -204,11 +203,12 @@ class WorkerSettings(CommonSettings):
     @property
     def pilot_config(self) -> PilotConfig | None:
         """The parts of `pilots`, or `None` if they are off or the target is not Slurm."""
-        if not (self.target_address.is_slurm and (fields := parse_pilots(self.pilots))):
+        if not (self.pilots and self.target_address.is_slurm):
             return None
+        from warrener.config.pilots import parse_pilots
         from warrener.targets.base import PilotConfig
 
-        return PilotConfig(**fields)
+        return PilotConfig(**fields) if (fields := parse_pilots(self.pilots)) else None
 
     @property
     def site_urls(self) -> dict[str, str]:
@@ -286,7 +286,10 @@ class WorkerSettings(CommonSettings):
     @field_validator("pilots")
     @classmethod
     def _validate_pilots(cls, text: str) -> str:
-        parse_pilots(text)
+        if text:
+            from warrener.config.pilots import parse_pilots
+
+            parse_pilots(text)
         return text
 
     @field_validator("batch_options")

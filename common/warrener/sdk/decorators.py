@@ -204,8 +204,8 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
             in_process: Whether to make all calls in this process, one after another, so that breakpoints and mocks
                 work. Nothing is recorded.
         """
-        given = {"target": target, "batch_options": batch_options, "profile": profile, "jobs": jobs, "force": force}
-        given |= {"pilots": pilots, "check_inputs": check_inputs, "in_process": in_process}
+        given: dict[str, object] = {"target": target, "batch_options": batch_options, "pilots": pilots, "jobs": jobs}
+        given |= {"profile": profile, "force": force, "check_inputs": check_inputs, "in_process": in_process}
         result: WorkflowFunction[P, R_co] = WorkflowFunction(self.function, self.settings)
         result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
         return result
