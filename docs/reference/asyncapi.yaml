@@ -2949,6 +2949,36 @@ components:
       - spare
       title: PeerWorkerReservationNotice
       type: object
+    PilotReport:
+      description: What a pilot job has done so far, for all runs of its project.
+      properties:
+        cpus:
+          maximum: 2147483647
+          minimum: 1
+          title: Cpus
+          type: integer
+        jobs:
+          maximum: 2147483647
+          minimum: 0
+          title: Jobs
+          type: integer
+        elapsed_s:
+          maximum: 1000000000.0
+          minimum: 0
+          title: Elapsed S
+          type: number
+        busy_cpu_s:
+          maximum: 1000000000000000.0
+          minimum: 0
+          title: Busy Cpu S
+          type: number
+      required:
+      - cpus
+      - jobs
+      - elapsed_s
+      - busy_cpu_s
+      title: PilotReport
+      type: object
     ProgressReport:
       description: 'The progress of an attempt: the completed fraction from 0 to 1, if it is known, and a status message.'
       properties:
@@ -4600,6 +4630,11 @@ components:
           maxLength: 1000
           title: Node
           type: string
+        pilot:
+          anyOf:
+          - $ref: '#/components/schemas/PilotReport'
+          - type: 'null'
+          default: null
       required:
       - phase
       title: TargetJobReport

@@ -13,7 +13,7 @@ from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressFraction, ProgressSnapshot, RequestedResources, ResourceUsage
 
 TaskSortOrder = Literal["number", "state", "duration"]
 
@@ -96,6 +96,7 @@ class TaskView(ResponseModel):
     worker: LongString | None = None
     job_id: LongString | None = Field(default=None, description="The batch system's ID for the attempt's job.")
     node: LongString | None = Field(default=None, description="The node or nodes of that job.")
+    in_pilot: bool | None = Field(default=None, description="True if that job is a pilot, which runs other tasks too.")
     ready_at: UtcDatetime | None = None
     due_at: UtcDatetime | None = None
     dispatched_at: UtcDatetime | None = None
@@ -142,7 +143,7 @@ class TaskView(ResponseModel):
             "Started": started_at,
             "Duration": format_elapsed(started_at, self.finished_at),
             "Worker": self.worker,
-            "Job": self.job_id,
+            "Job": f"{self.job_id} (pilot)" if self.in_pilot else self.job_id,
             "Child run": self.child_run,
             "Message": self.message,
         }
@@ -178,6 +179,7 @@ class AttemptView(ResponseModel):
     worker: LongString | None = None
     job_id: LongString | None = Field(default=None, description="The batch system's ID for the attempt's job.")
     node: LongString | None = Field(default=None, description="The node or nodes of that job.")
+    in_pilot: bool | None = Field(default=None, description="True if that job is a pilot, which runs other tasks too.")
     dispatched_at: UtcDatetime | None = None
     started_at: UtcDatetime | None = None
     ended_at: UtcDatetime
@@ -374,6 +376,17 @@ class WaitReasonView(ResponseModel):
     )
 
 
+class PilotView(ResponseModel):
+    """A pilot job when a task of the run last reported from it. The figures include the project's other runs."""
+
+    job_id: LongString
+    node: LongString
+    cpus: Int64
+    tasks: Int64 = Field(description="How many attempts it had started.")
+    elapsed_s: Seconds
+    busy: ProgressFraction = Field(description="The fraction of its core time that tasks held, from 0 to 1.")
+
+
 class RunExplanationView(ResponseModel):
     """A run and its first unfinished tasks, each with one sentence that explains what it is waiting for."""
 
@@ -384,6 +397,7 @@ class RunExplanationView(ResponseModel):
         default=None, description="The main reason. It is null if the run has finished or is simply executing tasks."
     )
     tasks: ResponseList[TaskExplanationView] = Field(default=[])
+    pilots: ResponseList[PilotView] = Field(default=[], description="The pilot jobs that ran its tasks, oldest first.")
 
 
 class TimedTaskView(ResponseModel):

@@ -10,7 +10,8 @@ if TYPE_CHECKING:
 
 def format_job(attempt: TaskView | AttemptView) -> str:
     """Format the batch job of an attempt, such as `272_0 on node3`. The text is empty if it has none."""
-    return " on ".join(filter(None, (attempt.job_id, attempt.node)))
+    job = f"{attempt.job_id} (pilot)" if attempt.in_pilot else attempt.job_id
+    return " on ".join(filter(None, (job, attempt.node)))
 
 
 def format_partial_output(task: TaskView) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from warrener.api.runs import RunDetailView
-from warrener.api.tasks import TaskDetailView, TaskView
+from warrener.api.tasks import PilotView, TaskDetailView, TaskView
 from warrener.client.job_locations import format_job, format_partial_output
 from warrener.client.published_files import PublishedFiles, list_published_files
 from warrener.client.run_progress import (
@@ -114,6 +114,7 @@ class RunSummary:
             items that succeeded are considered.
         leftovers: The absolute paths of the first few files among the results that the run did not produce.
         leftover_count: The number of all such files.
+        pilots: The pilot jobs that ran its tasks.
     """
 
     run: RunDetailView
@@ -123,6 +124,7 @@ class RunSummary:
     warnings: Sequence[str] = ()
     leftovers: Sequence[str] = ()
     leftover_count: int = 0
+    pilots: Sequence[PilotView] = ()
 
     @property
     def has_succeeded(self) -> bool:
@@ -165,6 +167,7 @@ def summarize_run(
     published = list_published_files(client, detail.id, download and partial(download, detail)) if has_publish else None
     # If not all files are known, their directory stands for them.
     paths = [] if published is None else [published.directory] if published.omitted else published.paths
+    may_have_pilots = any(task.job_id or task.items for task in detail.tasks)
     return RunSummary(
         detail,
         {label: counts[label] for label in _COUNT_ORDER if label != "handled" or counts[label]},
@@ -173,6 +176,7 @@ def summarize_run(
         warnings=[*_group_warnings(noted), *map(clean_output_line, published.warnings if published else ())],
         leftovers=published.leftovers if published else (),
         leftover_count=published.leftover_count if published else 0,
+        pilots=client.explain_run(detail.id, max_tasks=0).pilots if may_have_pilots else (),
     )
 
 

@@ -25,6 +25,7 @@ from warrener.db.rows.tasks import (
     ConditionalTaskUpdate,
     DependencyEdge,
     EndedAttemptRow,
+    PilotRow,
     ResourceSuggestionRow,
     TaskRow,
 )
@@ -80,6 +81,7 @@ class AttemptChanges:
 
     ended: list[EndedAttemptRow] = field(default_factory=list)
     usage: Sequence[AttemptUsageRow] = ()  # Replaces an attempt's earlier usage.
+    pilots: Sequence[PilotRow] = ()  # Replaces a pilot's earlier report.
     suggestions: Sequence[ResourceSuggestionRow] = ()
     logs: Sequence[LogChunkRow] = ()
     stale_reports: list[StaleReportRow] = field(default_factory=list)

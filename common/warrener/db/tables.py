@@ -63,7 +63,7 @@ from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, Sched
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, ResourceSuggestionRow, TaskDurationRow
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow, ResourceSuggestionRow, TaskDurationRow
 from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
 from warrener.db.rows.workers import WorkerCrashRow, WorkerRow
 from warrener.scheduling.alerts import Alert
@@ -426,6 +426,7 @@ tasks = Table(
     Column("partial_output_host", Text),
     Column("job_id", Text),  # The batch system's ID for the job of the latest attempt.
     Column("node", Text),  # The node or nodes of that job.
+    Column("in_pilot", Boolean),  # Whether that job is a pilot, which runs other tasks too.
     Column("auto_memory_bytes", BigInteger),  # What `memory: auto` stands for in the latest attempt or its retry.
     Column("named_pool", Text),  # The worker pool to which the latest attempt was dispatched. NULL means `default`.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
@@ -478,6 +479,8 @@ workflow_states = _build_table("workflow_states", WorkflowStateRow, ["project", 
 attempts = _build_table("attempts", EndedAttemptRow, ["run", "n", "attempt"], Index("attempts_ended", "ended_at"))
 
 usage = _build_table("usage", AttemptUsageRow, ["run", "n", "attempt"])
+
+pilots = _build_table("pilots", PilotRow, ["run", "worker", "job_id"])
 
 configuration = _build_table(
     "configuration", SettingRow, ["name"], UniqueConstraint("version", name="configuration_version")

@@ -42,6 +42,17 @@ class ResourceUsage(MessageModel):
 MAX_JOB_FIELD_CHARS = 1_000
 
 
+class PilotReport(MessageModel):
+    """What a pilot job has done so far, for all runs of its project."""
+
+    cpus: Annotated[int, Field(ge=1, le=MAX_INT32)]
+    jobs: Annotated[int, Field(ge=0, le=MAX_INT32)]
+    """How many jobs it has started."""
+    elapsed_s: Seconds
+    busy_cpu_s: Annotated[float, Field(ge=0, le=1e15, allow_inf_nan=False)]
+    """The time for which jobs have held its cores, summed over the cores."""
+
+
 class TargetJobReport(MessageModel):
     """An attempt's job at a remote or batch target. If the attempt has ended, `queued` means that the job never ran."""
 
@@ -49,12 +60,14 @@ class TargetJobReport(MessageModel):
     job_id: Annotated[str, Field(max_length=MAX_JOB_FIELD_CHARS), SanitizeForStorage] = ""
     """The batch system's ID for the job, once it has one."""
     node: Annotated[str, Field(max_length=MAX_JOB_FIELD_CHARS), SanitizeForStorage] = ""
+    pilot: PilotReport | None = None
+    """The pilot that runs the job, if one does. `job_id` is then the pilot's."""
 
 
 def estimate_status_bytes(progress: ProgressReport | None, job: TargetJobReport | None) -> int:
     """Return an upper bound on the JSON size of an attempt's progress and job."""
     progress_bytes = 0 if progress is None else 160 + len(to_json(progress.message))
-    return progress_bytes + (0 if job is None else 60 + len(to_json(job.job_id + job.node)))
+    return progress_bytes + (0 if job is None else (200 if job.pilot else 80) + len(to_json(job.job_id + job.node)))
 
 
 class ProgressReport(MessageModel):

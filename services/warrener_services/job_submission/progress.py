@@ -6,13 +6,16 @@ import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, TypeVar
+
+from pydantic import ValidationError
 
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import TaskFailedError, UnavailableError
 from warrener.files.base import TargetOutage
-from warrener.messages.usage_and_progress import MAX_JOB_FIELD_CHARS, TargetJobReport
+from warrener.messages.usage_and_progress import MAX_JOB_FIELD_CHARS, PilotReport, TargetJobReport
 from warrener.scheduling.attempt_progress import (
     AttemptProgressSample,
     parse_progress_line,
@@ -44,16 +47,22 @@ def report_wait(assignment: AssignedAttempt, reason: str, *, down: bool = False)
 
 
 def report_job(assignment: AssignedAttempt, status: JobActive | JobFinished | JobLost) -> None:
-    """Record the phase, ID and node of an attempt's job. A status without an ID or node leaves the known ones."""
+    """Record the phase, ID, node and pilot of an attempt's job. What a status lacks stays as it is known."""
     known = assignment.job or TargetJobReport(phase="queued")
     if isinstance(status, JobActive):
         phase = status.phase
     else:
         phase = "running" if known.phase != "queued" or _has_run(status) else "queued"
     job_id, node = (shorten_reason(text, MAX_JOB_FIELD_CHARS) for text in (status.job_id, status.node))
-    job = TargetJobReport(phase=phase, job_id=job_id or known.job_id, node=node or known.node)
+    pilot = known.pilot if job_id in ("", known.job_id) else None
+    if status.pilot is not None:
+        with suppress(ValidationError):  # Implausible statistics must not fail the job.
+            pilot = PilotReport(**status.pilot._asdict())
+    job = TargetJobReport(phase=phase, job_id=job_id or known.job_id, node=node or known.node, pilot=pilot)
     assignment.job = job
-    if job != known and isinstance(status, JobActive) and assignment.request_heartbeat is not None:
+    # A pilot's usage changes all the time, so it waits for the next regular heartbeat.
+    is_news = (job.phase, job.job_id, job.node) != (known.phase, known.job_id, known.node)
+    if is_news and isinstance(status, JobActive) and assignment.request_heartbeat is not None:
         assignment.request_heartbeat()
 
 

@@ -27,7 +27,7 @@ from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, Stale
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunFilter, RunRow, WorkflowDefinitionRow, build_annotations
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow
 from warrener.db.store import open_store
 
 
@@ -50,6 +50,7 @@ async def add_finished_run(store: Store, key: str, days: int, tasks: int = 3, **
             ended=[EndedAttemptRow(run.id, n, 1, "retry", "w", NOW, None, NOW) for n in numbers],
             usage=[AttemptUsageRow(run.id, n, 1, "{}") for n in numbers],
             logs=[LogChunkRow(run.id, n, 1, "stdout", 0, "hello") for n in numbers],
+            pilots=[PilotRow(run.id, "w", "7", "n1", 4, 3, 1.5, 2.5)],
             stale_reports=[StaleReportRow(run.id, n, 1, "w", "late", "{}", NOW) for n in numbers],
         ),
     )
@@ -75,7 +76,8 @@ async def test_expired_runs_are_deleted_with_all_their_rows(store: Store, limit:
     deleted = await delete_expired_runs(store, NOW - 2 * DAY, limit)
     assert {row.run for row in deleted} == {old.id, older.id}
     tables = [row.table for row in deleted if row.run == old.id and row.table != "workflows"]
-    parts = ["tasks", "attempts", "usage", "logs", "stale_reports"] * 3 + ["needs", "run_annotations"] * 2 + ["runs"]
+    parts = ["tasks", "attempts", "usage", "logs", "stale_reports"] * 3 + ["needs", "run_annotations"] * 2
+    parts += ["pilots", "runs"]
     assert sorted(tables) == sorted(parts)
     assert [row.table for row in deleted if row.table in ("tasks", "runs")][-1] == "runs"
     assert next(row.fields for row in deleted if row.table == "workflows")["definition"] == '{"tasks": {}}'

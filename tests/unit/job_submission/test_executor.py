@@ -10,8 +10,17 @@ import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.waiting import wait_until
-from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobHandle, JobLost, JobStatusUnknown
+from warrener.targets.base import (
+    NEVER_STARTED,
+    JobActive,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobStatusUnknown,
+    PilotUsage,
+)
 from warrener_services.job_submission import executor
+from warrener_services.job_submission.progress import report_job
 
 
 class QueueingTarget:
@@ -97,6 +106,16 @@ async def test_phase_id_and_node_follow_the_target(tmp_path: Path, monkeypatch: 
     queue.states[assignment.ref] = JobFinished(0, 42.0, node="n1")
     await task
     assert (assignment.job.job_id, assignment.job.node, assignment.duration_s) == ("7", "n1", 42)
+
+
+def test_pilot_usage_causes_no_heartbeat_and_is_ignored_if_invalid(tmp_path: Path) -> None:
+    assignment = JobExecutorHarness(tmp_path, target=QueueingTarget()).make_assignment()
+    assignment.request_heartbeat = Mock()
+    for elapsed_s in (1, 2, -1, float("nan")):
+        report_job(assignment, JobActive("running", job_id="7", pilot=PilotUsage(4, 1, elapsed_s, 1)))
+    assert (assignment.job.pilot.elapsed_s, assignment.request_heartbeat.call_count) == (2, 1)
+    report_job(assignment, JobActive("queued", job_id="8"))
+    assert assignment.job.pilot is None
 
 
 async def test_job_that_was_lost_without_a_worker_is_reported_with_its_id(tmp_path: Path) -> None:

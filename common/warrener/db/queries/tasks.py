@@ -70,6 +70,7 @@ from warrener.db.rows.tasks import (
     ConditionalTaskUpdate,
     EndedAttemptRow,
     GroupMembers,
+    PilotRow,
     TaskChangeCursor,
     TaskDurationRow,
     TaskFilter,
@@ -89,6 +90,7 @@ from warrener.db.tables import (
     logs,
     maps,
     needs,
+    pilots,
     resource_suggestions,
     restore_points,
     run_times,
@@ -106,6 +108,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, parse_wait_state
 
+_SELECT_PILOTS = select(pilots).where(pilots.c.run == bindparam("run"))
 _COLUMN_NAMES = get_field_names(TaskRow)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
 _KEY_INDEX = _COLUMN_NAMES.index("scheduling_key")
@@ -664,6 +667,10 @@ class TaskQueries(BaseQueries):
         for row in self._fetch_all(EndedAttemptRow, query.order_by(attempts.c.attempt)) if numbers else ():
             found.setdefault(row.n, []).append(row)
         return found
+
+    def list_pilots(self, run: RunId) -> Sequence[PilotRow]:
+        """Return the pilot jobs that have run tasks of a run."""
+        return self._fetch_all(PilotRow, _SELECT_PILOTS, {"run": run})
 
     def list_usage(self, refs: Collection[TaskRef]) -> Sequence[AttemptUsageRow]:
         """Return the recorded usage and progress of these tasks' attempts, sorted by run, task and attempt."""

@@ -89,6 +89,7 @@ class TaskRow:
     partial_output_host: str | None = None
     job_id: str | None = None
     node: str | None = None
+    in_pilot: bool | None = None
     auto_memory_bytes: int | None = None
     named_pool: str | None = None
     message: str | None = None
@@ -244,6 +245,7 @@ class EndedAttemptRow:
     ready_at: datetime | None = None
     job_id: str | None = None
     node: str | None = None
+    in_pilot: bool | None = None
 
 
 def list_failed_tries(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> Sequence[FailureNames]:
@@ -265,6 +267,23 @@ class AttemptUsageRow:
     attempt: int
     usage: str | None = None
     progress: str | None = None
+
+
+class PilotRow(NamedTuple):
+    """The newest report of a pilot job that has run tasks of a run. `worker` tells the IDs of two clusters apart."""
+
+    run: RunId
+    worker: str
+    job_id: str
+    node: str
+    cpus: int
+    tasks: int
+    elapsed_s: float
+    busy_cpu_s: float
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        return self.run, self.worker, self.job_id
 
 
 class GroupMembers(NamedTuple):

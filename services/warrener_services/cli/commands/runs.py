@@ -406,3 +406,11 @@ def _explain_wait(name: str, task: str | None, *, as_json: bool) -> None:
     print_line(f"{found.run}: {found.explanation}")
     for item in found.tasks:
         print_line(f"  {item.task}: {item.explanation}")
+    if pilots := found.pilots:
+        from warrener.client.pilots import MAX_LISTED_PILOTS, format_pilot, format_pilot_totals
+
+        print_line(f"Pilots: {format_pilot_totals(pilots)}")
+        if earlier := pilots[:-MAX_LISTED_PILOTS]:
+            print_line(f"  … {len(earlier):,} earlier; --json lists all")
+        for pilot in pilots[-MAX_LISTED_PILOTS:]:
+            print_line(f"  {format_pilot(pilot)}")

@@ -23,6 +23,7 @@ from rich.text import Text
 from warrener.api.run_files import RunDirectoryView
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
+from warrener.client.pilots import format_pilot_totals
 from warrener.client.published_files import PublishedFiles, download_results, find_own_upload
 from warrener.client.run_progress import (
     ProgressCallback,
@@ -279,6 +280,8 @@ def print_summary(
         print_line("\n".join(["", *failure.format_lines(), ""]))
     style = "bold green" if summary.has_succeeded else "bold red"
     create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)
+    if summary.pilots:
+        print_line(f"Pilots: {format_pilot_totals(summary.pilots)}")
     format_values = _format_result if any(task.is_driver for task in run.tasks) else _format_outputs
     for label, value in format_values(client, run).items():
         print_line(f"{label}:\n{value}" if "\n" in value else f"{label}: {value}")

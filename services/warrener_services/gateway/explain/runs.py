@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from warrener.api.runs import RunPage
-from warrener.api.tasks import ReferenceView, RunExplanationView, WaitReasonView
+from warrener.api.tasks import PilotView, ReferenceView, RunExplanationView, WaitReasonView
 from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
@@ -61,7 +61,14 @@ def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks:
         explanation=explanation,
         wait_reason=find_wait_reason(explainer, run),
         tasks=explain_tasks(explainer, run, unfinished),
+        pilots=list_pilots(tx, run.id),
     )
+
+
+def list_pilots(tx: Transaction, run: RunId) -> list[PilotView]:
+    """Return the pilot jobs that have run tasks of a run, oldest first."""
+    rows = sorted(tx.tasks.list_pilots(run), key=lambda row: [(len(part), part) for part in row.job_id.split("_")])
+    return [PilotView.from_row(row, busy=row.busy_cpu_s / (row.cpus * row.elapsed_s or 1)) for row in rows]
 
 
 def add_wait_reasons(explainer: PlacementExplainer, page: RunPage) -> RunPage:

@@ -632,7 +632,7 @@ def _explain_running(
     holder = next((worker for worker in workers if worker.name == task.worker), None)
     if holder is not None and (holder.state == "gone" or now - holder.last_heartbeat_at > HEARTBEAT_OVERDUE_AFTER):
         return Explanation(_UNREACHABLE_SUMMARY, _explain_unreachable(task, workers, now))
-    job = f" as job {task.job_id}" if task.job_id else ""
+    job = f" {'in pilot' if task.in_pilot else 'as'} job {task.job_id}" if task.job_id else ""
     held = f"{task.node or task.worker}{job} since {format_since(task.started_at, now)}"
     progress_text = progress.message.rstrip(".") if progress else ""
     reason = progress_text if progress is not None and progress.is_waiting else ""

@@ -14,7 +14,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.logs_and_messages import LogChunkRow, StaleReportRow
-from warrener.db.rows.tasks import AttemptUsageRow, TaskRow
+from warrener.db.rows.tasks import AttemptUsageRow, PilotRow, TaskRow
 from warrener.messages.dispatches import ReportReceipt
 from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, ReportBatch
 from warrener.messages.usage_and_progress import (
@@ -48,6 +48,9 @@ from warrener_services.scheduler.state.run_times import (
 )
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
+
+_MAX_PILOT_NAME_CHARS = 100
+"""The ID of a pilot is part of a primary key, whose size PostgreSQL limits."""
 
 
 def handle_reports(tick: Tick, message: ReportBatch) -> None:
@@ -384,11 +387,16 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
 
 
 def record_job(tick: Tick, row: TaskRow, job: TargetJobReport) -> None:
-    """Save the ID and the node of an attempt's job. A restarted worker may not know them yet, so they are kept."""
-    known = job.job_id or row.job_id, job.node or row.node
-    if known != (row.job_id, row.node):
+    """Save the ID, node and pilot of an attempt's job. A restarted worker may not know them yet, so they are kept."""
+    in_pilot = row.in_pilot if job.job_id in ("", row.job_id) else None
+    if job.job_id and (usage := job.pilot) is not None:
+        in_pilot, job_id, node = True, job.job_id[:_MAX_PILOT_NAME_CHARS], job.node[:_MAX_PILOT_NAME_CHARS]
+        numbers = usage.cpus, usage.jobs, usage.elapsed_s, min(usage.busy_cpu_s, usage.cpus * usage.elapsed_s)
+        tick.attempts.save_pilot(tick.tx, PilotRow(row.run, row.worker or "", job_id, node, *numbers))
+    known = job.job_id or row.job_id, job.node or row.node, in_pilot
+    if known != (row.job_id, row.node, row.in_pilot):
         tick.tasks.mark_dirty(row)
-        row.job_id, row.node = known
+        row.job_id, row.node, row.in_pilot = known
 
 
 def record_progress(tick: Tick, row: TaskRow, report: ProgressReport) -> None:

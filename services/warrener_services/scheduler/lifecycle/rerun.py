@@ -606,6 +606,7 @@ _INITIAL_FIELDS = dict.fromkeys(
         "partial_output_host",
         "job_id",
         "node",
+        "in_pilot",
         "auto_memory_bytes",
         "output",
         "files",

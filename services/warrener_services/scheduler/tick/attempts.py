@@ -6,10 +6,14 @@ from dataclasses import dataclass, field
 
 from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
+from warrener.db.base import Transaction
 from warrener.db.changes import AttemptChanges
 from warrener.db.rows.logs_and_messages import LogChunkRow
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, ResourceSuggestionRow
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow, ResourceSuggestionRow
 from warrener_services.scheduler.state.crashes import PoolInstance
+
+MAX_PILOTS = 1_000
+"""The maximum number of pilots that are stored per run, because a worker could invent any number of them."""
 
 
 @dataclass(slots=True)
@@ -35,6 +39,16 @@ class TickAttempts:
     runs_with_losses: set[RunId] = field(default_factory=set)
     """The runs that lost an attempt because its worker went silent."""
     _log_chunks: dict[tuple[TaskRef, int, str, int], LogChunkRow] = field(default_factory=dict)
+    _known_pilots: dict[RunId, dict[tuple[str, ...], PilotRow]] = field(default_factory=dict)
+    _changed_pilots: dict[tuple[str, ...], PilotRow] = field(default_factory=dict)
+
+    def save_pilot(self, tx: Transaction, pilot: PilotRow) -> None:
+        """Save a pilot's report if it is the newest. Each of the pilot's tasks brings one, in any order."""
+        if (known := self._known_pilots.get(pilot.run)) is None:
+            known = self._known_pilots[pilot.run] = {row.key: row for row in tx.tasks.list_pilots(pilot.run)}
+        old = known.get(pilot.key)
+        if (pilot.elapsed_s, pilot.tasks) > (old.elapsed_s, old.tasks) if old else len(known) < MAX_PILOTS:
+            known[pilot.key] = self._changed_pilots[pilot.key] = pilot
 
     def save_log_chunk(self, chunk: LogChunkRow) -> None:
         """Save a log chunk. If several start at the same offset, keep the longest.
@@ -48,4 +62,5 @@ class TickAttempts:
 
     def finalize(self, changes: AttemptChanges) -> None:
         changes.logs, changes.usage = list(self._log_chunks.values()), list(self.usage.values())
+        changes.pilots = list(self._changed_pilots.values())
         changes.suggestions = sorted(self.suggestions)  # All schedulers must lock rows in the same order.

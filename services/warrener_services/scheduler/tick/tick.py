@@ -79,6 +79,7 @@ _ATTEMPT_FIELDS = dict.fromkeys(
         "partial_output_host",
         "job_id",
         "node",
+        "in_pilot",
     )
 )
 _LAST_ATTEMPT_STATES = FINAL_TASK_STATES | {TaskState.DEFERRED}
@@ -218,6 +219,7 @@ class Tick:
             started_at=None,
             job_id=None,
             node=None,
+            in_pilot=None,
             scheduling_key=compute_initial_key(self.state, row),
         )
         if is_requeued:
@@ -308,6 +310,7 @@ class Tick:
                 row.ready_at,
                 row.job_id,
                 row.node,
+                row.in_pilot,
             )
         )
 

@@ -30,7 +30,9 @@ from tests.support.sample_data.enormous import write_large_run
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 from warrener.api.links import build_task_path
+from warrener.db.changes import AttemptChanges, ChangeSet
 from warrener.db.queries.run_graphs import RunGraphQueries
+from warrener.db.rows.tasks import PilotRow
 from warrener.db.store import open_store
 from warrener_services.cli.__main__ import app
 from warrener_services.gateway.context import GatewayContext
@@ -497,3 +499,13 @@ async def test_task_of_a_driver_offers_neither_rerun_nor_skip(ui_server: UiServe
     for name in ("program", "a"):
         assert list_texts(await ui_server.fetch(build_task_path(run, name)), ".page-header .actions button") == []
         assert "by starting program again" in (await client.explain_task(run, name)).explanation
+
+
+async def test_run_page_shows_its_pilots(ui_server: UiServer):
+    run = await create_failed_run(ui_server.client)
+    pilots = [PilotRow(run, "w", "8_0", MARKUP, 4, 1, 20, 80), PilotRow(run, "w", "7_10", "n1", 4, 9, 20, 40)]
+    async with open_store(ui_server.settings.store_url) as store:
+        await store.transact(lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(pilots=pilots))))
+    page = await ui_server.fetch(f"/runs/{run}?view=resources")
+    assert "2 Slurm jobs, 10 tasks, cores 75 % busy" in get_text(page, "#run-facts")
+    assert list_texts(page, "#pilots td")[:8] == ["7_10", "n1", "4", "9", "20 s", "50 %", "8_0", MARKUP]

@@ -8,11 +8,13 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, job
+from warrener.client.pilots import format_pilot, format_pilot_totals, is_short_job
 from warrener.client.run_progress import get_display_state
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.reports import AttemptOutcome
-from warrener.messages.usage_and_progress import ProgressReport, TargetJobReport
+from warrener.messages.usage_and_progress import PilotReport, ProgressReport, TargetJobReport
 from warrener_services.cli.formatting.runs import print_run, print_task
+from warrener_services.scheduler.tick import attempts
 
 REASON = "queued in Slurm (PartitionTimeLimit): " + "Welcome to the lab. " * 40 + "To fix it, lower its time"
 
@@ -29,7 +31,7 @@ class Cluster:
         self.harness.deliver(self.worker.heartbeat(detached_jobs=True))
         self.grant = self.harness.grant(self.worker, self.harness.last_dispatch())
 
-    def beat(self, phase: str, reason: str = "", **fields: str) -> None:
+    def beat(self, phase: str, reason: str = "", **fields) -> None:
         heartbeat = self.worker.heartbeat(self.grant, detached_jobs=True)
         progress = ProgressReport(message=reason, is_waiting=bool(reason))
         update = {"job": TargetJobReport(phase=phase, **fields), "progress": progress}
@@ -118,3 +120,44 @@ def test_remedy_is_never_cut_off(has_failed: bool, reason: str, capsys, monkeypa
         print_task(cluster.task)
         print_run(cluster.client.get_status(cluster.run))
         assert capsys.readouterr().out.count(reason) == 2
+
+
+def test_run_keeps_the_newest_report_of_a_bounded_number_of_pilots(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(attempts, "MAX_PILOTS", 2)
+    cluster = Cluster()
+    for job_id, elapsed_s in [("10", 0), ("9", 20), ("11", 50), ("9", 30), ("9", 25), ("10", 10)]:
+        pilot = PilotReport(cpus=4, jobs=elapsed_s // 10, elapsed_s=elapsed_s, busy_cpu_s=60)
+        cluster.beat("running", job_id=job_id, node="n1", pilot=pilot)
+        assert cluster.client.explain_run(cluster.run).pilots
+    cluster.end("succeeded")
+    pilots = cluster.client.explain_run(cluster.run).pilots
+    assert [*map(format_pilot, pilots), format_pilot_totals(pilots)] == [
+        "job 9 on n1: 4 cores, 3 tasks in 30 s, 50 % busy",
+        "job 10 on n1: 4 cores, 1 task in 10 s, 100 % busy",
+        "2 Slurm jobs, 4 tasks, cores 62 % busy",
+    ]
+
+
+PILOT = PilotReport(cpus=1, jobs=1, elapsed_s=1, busy_cpu_s=1)
+
+
+def test_only_the_attempt_that_ran_in_a_pilot_says_so(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = Cluster(retries=1)
+    cluster.beat("running", job_id="7_0", node="n1", pilot=PILOT)
+    assert "on n1 in pilot job 7_0 since" in cluster.client.explain_task(cluster.run, "a").explanation
+    cluster.end("failed", cause="lost")
+    assert cluster.task.in_pilot is None
+    print_task(cluster.task)
+    assert capsys.readouterr().out.endswith("it was job 7_0 (pilot) on n1\n")
+
+
+@pytest.mark.parametrize(
+    ("phase", "pilot", "expected"), [("queued", None, True), ("running", None, False), ("queued", PILOT, False)]
+)
+def test_short_job_ran_briefly_and_outside_a_pilot(phase: str, pilot: PilotReport | None, expected: bool) -> None:
+    cluster = Cluster()
+    for _ in range(16):
+        cluster.beat(phase, job_id="7_0", pilot=pilot)
+        cluster.harness.advance(seconds=20)
+    cluster.end("succeeded", seconds=1)
+    assert is_short_job(cluster.task) is expected

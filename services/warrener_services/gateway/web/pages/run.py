@@ -17,12 +17,14 @@ from warrener.api.links import build_run_path
 from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import TaskDetailView
+from warrener.client.pilots import format_pilot_totals
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.messages.run_files import MAX_PATH_LENGTH
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.explain.runs import list_pilots
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
 from warrener_services.gateway.routes import run_files, run_graphs, runs, tasks
 from warrener_services.gateway.routes.dependencies import GatewayDep
@@ -83,7 +85,9 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
     if not detail.is_finished:
         explanation = await runs.explain_run(run, gateway, max_tasks=0)
         detail = detail.model_copy(update={"wait_reason": explanation.wait_reason})
-    first = await gateway.read(lambda tx: tx.tasks.load([TaskRef(RunId(run), 0)]))
+    first, pilots = await gateway.read(
+        lambda tx: (tx.tasks.load([TaskRef(RunId(run), 0)]), list_pilots(tx, RunId(run)))
+    )
     if view == "files":
         context = {} if is_live_render(request) else await _load_files(gateway, detail, path, start)
     elif view == "details" and not is_live_render(request):
@@ -104,6 +108,8 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         failure=await _load_failure(request, gateway, detail, graph),
         approvals=await _list_approvals(gateway, graph),
         overrides=list_overrides(detail),
+        pilots=pilots,
+        pilot_totals=format_pilot_totals(pilots),
         **context,
     )
 
