@@ -69,6 +69,10 @@ class Project:
         with self.start(*args) as process:
             assert process.wait(TIMEOUT_S) == exit_code, self.output
 
+    def explain(self) -> str:
+        command = [BIN / "warrener", "why", self.run_id]
+        return subprocess.check_output(command, cwd=self.directory, env=self._env, text=True)
+
     def wait_for_job(self, snakemake: subprocess.Popen) -> psutil.Process:
         file = self.directory / "pid"
         wait_until_sync(lambda: file.exists() or snakemake.poll() is not None, timeout_s=TIMEOUT_S)
@@ -269,3 +273,28 @@ def test_resources_reach_slurm(tmp_path) -> None:
     job = (tmp_path / "job").read_text()
     assert {"CPUs/Task=3", "MinMemoryNode=700M", "Partition=long", "Nice=5"} <= set(job.split()), job
     assert re.search(r"TimeLimit=02:0\d:.*gpu:1", job, re.DOTALL), job
+
+
+@pytest.mark.slurm
+def test_jobs_share_one_pilot(tmp_path) -> None:
+    snakefile = """
+        rule second:
+            input: "first"
+            output: "second"
+            shell: "(cat first; echo $SLURM_JOB_ID) > second"
+        rule first:
+            output: "first"
+            shell: "echo $SLURM_JOB_ID > first"
+    """
+    with TemporaryDirectory(prefix="warrener-slurm-") as directory:
+        server = SlurmServer(Path(directory))
+        try:
+            server.start()
+            project = Project(tmp_path, snakefile, **server.env)
+            project.run("--warrener-target", "slurm", "--warrener-pilots", "max=1,cpus=2")
+            (job,) = server.run("squeue", "-h", "-t", "all", "-o", "%A").split()
+            explanation = project.explain()
+        finally:
+            server.stop()
+    assert (tmp_path / "second").read_text().split() == [job, job]
+    assert f"job {job}_0 on n1: 2 cores, 2 tasks in " in explanation

@@ -333,3 +333,54 @@ def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> No
         project.write("w.yaml", tasks={"t": task})
         assert "there is no target 'hpc'" in project.run("warrener", "run", "w.yaml", exit_code=2)
     assert "no runs" in project.run("warrener", "runs").lower()
+
+
+PILOT_SCRIPT = f"""
+import os, sys, warrener
+
+def get_job(n):
+    return os.environ["SLURM_JOB_ID"]
+
+@warrener.task
+def call(n):
+    return get_job(n)
+
+@warrener.workflow
+def calls():
+    return [future.result() for future in [call.submit(n) for n in range(21)]]
+
+if __name__ == "__main__":
+    options = dict(target="{CLUSTER}", pilots=sys.argv[2] or None)
+    if sys.argv[1] == "workflow":
+        jobs = calls.options(**options).run()
+    else:
+        with warrener.Executor(**options) as pool:
+            jobs = list(pool.map(get_job, range(21)))
+    print(*set(jobs), sep="\\n", file=open("jobs", "w"))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", ["workflow", "executor"])
+def test_python_calls_share_one_pilot(project: Project, program: str) -> None:
+    (project.directory / "calls.py").write_text(PILOT_SCRIPT)
+    assert "note:" not in project.run(get_ordinary_account().python, "calls.py", program, "max=1,cpus=2,idle=20s")
+    (job,) = project.read_lines("jobs")
+    assert re.search(rf"job {job}_0 on n1: 2 cores, 21 tasks in .* % busy", project.run("warrener", "why", "last"))
+    assert project.run("warrener", "status", "last").count(f"{job}_0 (pilot) on n1") == 21
+
+
+@pytest.mark.slow
+def test_executor_suggests_pilots_once(project: Project) -> None:
+    (project.directory / "calls.py").write_text(PILOT_SCRIPT)
+    assert project.run(get_ordinary_account().python, "calls.py", "executor", "").count("add pilots=4") == 1
+
+
+@pytest.mark.slow
+def test_run_suggests_pilots_and_then_summarizes_them(project: Project) -> None:
+    project.write("w.yaml", tasks={"t": {"shell": "true", "for_each": [*range(20)]}})
+    run = ("warrener", "run", "w.yaml", "--target")
+    assert "--pilots" not in project.run(*run, "ssh://HPC")
+    assert project.run(*run, CLUSTER).count("add --pilots 4") == 1
+    output = project.run(*run, CLUSTER, "--pilots", "max=1,idle=20s")
+    assert ("Pilots: 1 Slurm job, 20 tasks, cores " in output, "note:" in output) == (True, False)

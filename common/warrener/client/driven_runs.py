@@ -12,6 +12,7 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import MAX_TASKS_PER_DRIVE
 from warrener.api.tasks import TaskView
 from warrener.client.embedded import Connection
+from warrener.client.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
 from warrener.client.sync_client import Client
 from warrener.core.errors import ConflictError, InvalidWorkflowError, UnavailableError, WarrenerError
 from warrener.core.json_utils import Json
@@ -32,6 +33,7 @@ class DrivenRun:
         driver: The name of the task that stands for the program.
         lease_s: How long the server waits for `poll` before it considers the program dead, and ends the run.
         warn: Shows a message to the user.
+        pilots_option: How the user turns pilots on. A run with many short jobs suggests that.
         **options: Further arguments for `Client.submit`.
 
     Attributes:
@@ -40,7 +42,7 @@ class DrivenRun:
 
     def __init__(
         self, connection: Connection, header: Mapping[str, Json], *,
-        driver: str, lease_s: float, warn: Callable[[str], object], **options: Any,
+        driver: str, lease_s: float, warn: Callable[[str], object], pilots_option: str, **options: Any,
     ) -> None:  # fmt: skip
         self._client, self._driver_name, self._lease_s, self._warn = connection.client, driver, lease_s, warn
         definition = {**header, "tasks": {driver: {"driver": {}, "lease": lease_s}}}
@@ -55,6 +57,8 @@ class DrivenRun:
         self._retry_at_s = 0.0
         self._renewed_at_s = time.time()  # The monotonic clock stops while a laptop sleeps, but the lease does not.
         self._warnings: set[str] = set()
+        self._pilot_hint = format_pilot_hint(pilots_option) if connection.suggests_pilots else ""
+        self._short_jobs = 0
 
     def add(self, tasks: Mapping[str, Json], code: Json = None) -> None:
         """Let the next `poll` send some tasks. `code` replaces that of the workflow."""
@@ -174,6 +178,10 @@ class DrivenRun:
         self._unsent.pop(name, None)
         self._active.remove(name)
         self._ends[name] = end
+        if self._pilot_hint and not isinstance(end, str) and is_short_job(end):
+            self._short_jobs += 1
+            if self._short_jobs == MIN_SHORT_JOBS:
+                self._warn(self._pilot_hint)
 
     def _warn_of_stuck_tasks(self) -> None:
         for task in self._client.list_tasks(self.id, state=[TaskState.READY], limit=5, wait_reason=True).tasks:

@@ -42,6 +42,7 @@ class Connection:
         is_target_chosen: Whether the user has asked for that target, with a flag or a setting.
         target_description: The address, batch options and pilots behind `target`, for messages, if they are known.
         check_inputs: The setting of that name, which is the default for new runs.
+        suggests_pilots: Whether the target is the user's own Slurm, and pilots have been turned neither on nor off.
     """
 
     client: Client
@@ -52,6 +53,7 @@ class Connection:
     is_target_chosen: bool = False
     target_description: str = ""
     check_inputs: bool = False
+    suggests_pilots: bool = False
 
     def supply_env(self, run: str) -> None:
         """Let a run continue with this process's environment variables, if a local server has lost the run's own."""
@@ -138,6 +140,7 @@ def connect(
                 is_chosen,
                 description,
                 settings.check_inputs,
+                settings.target_address.is_slurm and not settings.pilots,
             )
     finally:
         if session is not None:
@@ -223,8 +226,7 @@ def apply_target_flags(
         raise InvalidSettingsError(message.replace("WARRENER_BATCH_OPTIONS:", "--batch-options:")) from error
     if wants_pilots and not settings.target_address.is_slurm:
         raise InvalidSettingsError(
-            f"--pilots needs Slurm, but the target is {settings.target}; "
-            "use --target slurm or --target slurm+ssh://HOST"
+            "--pilots works only on Slurm; use it with --target slurm or --target slurm+ssh://HOST"
         )
     return settings
 

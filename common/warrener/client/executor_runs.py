@@ -74,7 +74,14 @@ class ExecutorRun:
                 connect(find_project_root(None), target=options.get("target"), slots=max_workers, **connect_options)
             )
             header = set_directory(header, self._directory)
-            self._run = DrivenRun(connection, header, driver=_DRIVER_TASK, lease_s=LEASE_S, warn=log.warning)
+            self._run = DrivenRun(
+                connection,
+                header,
+                driver=_DRIVER_TASK,
+                lease_s=LEASE_S,
+                warn=log.warning,
+                pilots_option="pilots=4 to the Executor",
+            )
             self._stack, self._client, self.id = stack.pop_all(), connection.client, self._run.id
         is_local = connection.state_dir is not None and connection.target == LOCAL_TARGET
         self.parallelism = max_workers or (system.count_cpus() if is_local else _REMOTE_PARALLELISM)

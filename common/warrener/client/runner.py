@@ -17,6 +17,7 @@ from typing import Any, TextIO
 from warrener.api.runs import DryRunView
 from warrener.client.embedded import Connection, PilotsFlag, connect
 from warrener.client.overrides import add_overrides, warn_of_unused
+from warrener.client.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
 from warrener.client.published_files import download_results
 from warrener.client.resuming import RunStarter, StartedRun, is_interrupted
 from warrener.client.run_progress import ProgressCallback, RunFollower
@@ -31,6 +32,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
+from warrener.core.task_states import TaskState
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD
 
@@ -137,6 +139,8 @@ def run_to_end(
             warn_of_unused(
                 overrides, [call.name for call in calls if call.is_call and call.kind == "job"], are_calls=True
             )
+        if connection.suggests_pilots and summary.counts["ran"] >= MIN_SHORT_JOBS:
+            _suggest_pilots(follower, run.id, is_python=workflow.function is not None)
         if check and not summary.has_succeeded:
             raise summary.build_error()
         yield FinishedRun(connection, summary)
@@ -201,6 +205,13 @@ def preview_run(
 def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:
     """Raise `InvalidWorkflowError` if a workflow cannot be planned with its parameters. This needs no server."""
     workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", logical_time))
+
+
+def _suggest_pilots(follower: RunFollower, run: str, *, is_python: bool) -> None:
+    """Suggest pilots if many of the first tasks of a finished run were short jobs."""
+    page = follower.retry(partial(follower.client.list_tasks, run, state=[TaskState.SUCCEEDED], limit=1_000))
+    if sum(map(is_short_job, page.tasks)) >= MIN_SHORT_JOBS:
+        follower.notify(format_pilot_hint("--pilots 4" + " or .options(pilots=4)" * is_python))
 
 
 def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | None) -> None:

@@ -102,6 +102,7 @@ class Invocation:
             driver=DRIVER_TASK,
             lease_s=self._lease_s,
             warn=self._logger.warning,
+            pilots_option="--warrener-pilots 4",
             key=self._key,
             tags=["snakemake", f"work:{self._key}"],
             note=f"Snakemake in {str(self._directory)[-300:]} on {socket.gethostname()}",
