@@ -74,7 +74,12 @@ def test_no_task_is_lost_or_runs_twice_at_once_and_no_pilot_is_left(project: Pro
         slurm.run("scontrol", "update", f"NodeName={node}", "State=RESUME")
 
     def cut_connection() -> None:
-        kill_all(lambda process: process.name() == "ssh" and str(home) in " ".join(process.cmdline()))
+        def is_session(process: psutil.Process) -> bool:
+            return "sshd" in process.name() and any(
+                f"{home}/sshd" in " ".join(it.cmdline()) for it in process.parents()
+            )
+
+        kill_all(is_session)
 
     def kill_laptop() -> None:
         commands[-1].kill()
