@@ -106,7 +106,7 @@ def _parse_options() -> argparse.Namespace:
         one.add_argument(
             "--dir", type=Path, help="the directory for the history and logs (default: a new temporary one)"
         )
-        one.add_argument("--minutes", type=float, default=5.0, help="the duration of `mixed` (default 5)")
+        one.add_argument("--minutes", type=float, default=5.0, help="the duration of `mixed` or an outage (default 5)")
         one.add_argument("--lease", type=float, help="the lease duration in `freezes`, in seconds (default 3)")
         one.add_argument(
             "--without-serf", action="store_true", help="run without Serf, so that only leases detect failures"

@@ -14,6 +14,7 @@ from tests.chaos.campaigns.members import inject_member_churn
 from tests.chaos.campaigns.message_replay import replay_messages
 from tests.chaos.campaigns.mixed import inject_full_disks, inject_mixed_faults, mount_small_disks
 from tests.chaos.campaigns.network import inject_packet_loss, inject_partitions
+from tests.chaos.campaigns.outages import inject_outages
 from tests.chaos.campaigns.replication import inject_broker_node_failures, inject_primary_failures
 from tests.chaos.campaigns.server_failures import inject_broker_data_loss, inject_broker_faults, inject_database_faults
 from tests.chaos.campaigns.service_kills import inject_kills
@@ -66,6 +67,18 @@ PLANS: dict[str, CampaignPlan] = {
         worker_hosts=3,
         slots=100,
         rate=4,
+    ),
+    "outages": CampaignPlan(
+        inject_outages,
+        "the database, the broker or all schedulers stop for minutes under long jobs",
+        minutes=22,
+        worker_hosts=2,
+        short_worker_hosts=2,
+        slots=12,
+        rate=0,
+        settings={},
+        short_settings=FAST_SETTINGS,
+        forbids_retries=True,
     ),
     "rebuild": CampaignPlan(
         inject_broker_data_loss,

@@ -134,6 +134,11 @@ class WorkerSettings(CommonSettings):
     Slurm jobs inherit the environment on the login node unless this is explicitly false for a worker on that node.
     They inherit variables that look like credentials from such a worker only if it is true.
     """
+    max_suspension: PositiveDuration = timedelta(hours=12)
+    """How long a job on this host stays suspended while no scheduler extends its lease, before it is killed.
+
+    A suspended job keeps its memory and its locks. On a single user's server, the default is one minute.
+    """
     orphan_after: PositiveDuration | Literal["never"] = timedelta(days=7)
     """How long jobs on another host or in a batch system keep running while no worker monitors them.
 
@@ -667,9 +672,9 @@ class SchedulerSettings(CommonSettings):
     lease: LeaseDuration = timedelta(seconds=30)
     """How long an attempt may run without a heartbeat, unless its task sets a different lease.
 
-    With a longer lease, attempts survive longer outages, but the work of a dead worker is requeued later. This setting
-    is read only at startup, because running work would be considered lost if schedulers and workers used different
-    leases.
+    With a longer lease, attempts run during longer outages, but the work of a dead worker is requeued later. This
+    setting is read only at startup, because running work would be considered lost if schedulers and workers used
+    different leases.
     """
     dispatch_timeout: PositiveDuration = timedelta(seconds=60)
     """How long a dispatch may remain unclaimed before it is sent again.

@@ -272,6 +272,7 @@ def encode_spec(job: Job, output: Path | str, groups: Sequence[Path]) -> bytes:
         *[f"env={name}={value}" for name, value in env.items()],
         f"cwd={job.directory if job.directory.is_absolute() else Path(job.directory).absolute()}",
         f"max_log_bytes={job.max_log_bytes}",
+        f"max_suspension_s={job.max_suspension_s}",
         f"grace_s={job.grace_s}",
         f"process_marker={_compute_process_marker(output)}",
     ]

@@ -8,8 +8,8 @@ Every implementation guarantees the following:
 * `poll` queries all jobs together, and keeps reporting a finished job until it is cleaned up. A job is never reported
   as finished just because the target does not respond.
 * A job's `before` and `after` commands are steps of the job. All guarantees apply to the steps as a whole.
-* A job is killed, with its whole process tree, when its timeout expires. A `LeaseEnforcingTarget` also kills it when
-  its lease expires. Both work even if the worker is frozen or dead, and `JobFinished.stop_reason` gives the reason.
+* A job is killed, with its whole process tree, when its timeout expires. A `LeaseEnforcingTarget` also suspends it
+  while its lease is expired. Both work even if the worker is frozen or dead.
 * `clean_up` removes an attempt's files. It is called once the attempt's report is safely stored.
 
 Where a target keeps its files is an implementation detail. Callers read them through `open_output`.
@@ -158,6 +158,8 @@ class Job:
     timeout_s: float | None = None
     lease_until_s: float = float("inf")
     """When the lease expires, on this host's boot-time clock. Only a `LeaseEnforcingTarget` uses it."""
+    max_suspension_s: float = 0.0
+    """How long the job stays suspended after that. It is then killed, unless its lease has been extended."""
     max_log_bytes: int = 64 * 1024 * 1024
     grace_s: float = 5.0
     """The time between SIGTERM and SIGKILL."""
@@ -460,12 +462,12 @@ class Target(Protocol):
 
 @runtime_checkable
 class LeaseEnforcingTarget(Protocol):
-    """A target that kills a job when its lease expires, so that jobs stop if their worker no longer renews them."""
+    """A target that suspends a job when its lease expires, so that the job's task can safely start elsewhere."""
 
     async def extend_lease(self, job: JobHandle, lease_until_s: float) -> None:
-        """Set a new expiry time for a job's lease.
+        """Set a new expiry time for a job's lease, and continue the job if it was suspended.
 
-        This has no effect on a finished job. If the call fails, the job is killed when its current lease expires.
+        This has no effect on a finished job. If the call fails, the current lease applies.
         """
         ...
 

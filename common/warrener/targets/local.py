@@ -331,7 +331,7 @@ class LocalTarget:
             await asyncio.to_thread(disk.write_lease, self.get_attempt_dir(job.ref), lease_until_s)
         except FileNotFoundError:
             pass  # The attempt was cleaned up, or the job removed its directory.
-        # The next extension may succeed. Otherwise the job is killed when its current lease expires.
+        # The next extension may succeed. Otherwise the job is suspended when its current lease expires.
         except OSError as error:
             log.warning("cannot write a job's lease file", attempt=str(job.ref), error=str(error))
 

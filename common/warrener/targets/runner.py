@@ -32,7 +32,7 @@ kills the remaining processes. They are recognized by an inherited marker (see `
 has no subreapers, so the runner searches for the command's processes there (see `system.track_orphans`).
 
 **Steps.** A job may have a `before` command and an `after` command in addition to the main one. The runner executes
-these steps in order, and a stop request or an expired lease ends all of them. When a step ends, all of its processes
+these steps in order, and a stop request or a lost lease ends all of them. When a step ends, all of its processes
 are killed.
 
 **Resources.** Limits are enforced by cgroups, if the worker has created them. The runner stays outside the cgroups so
@@ -40,7 +40,9 @@ that it survives to report what happened. Without cgroups, it kills a job whose 
 
 **Containers.** A subclass in `container_runner.py` runs the jobs that have an image.
 
-**Leases.** A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
+**Leases.** When its lease expires, a job is suspended, because its task may now start elsewhere. It continues if the
+lease is extended after all. Otherwise it is killed without running again, not even to handle a signal.
+A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 
 **Purges.** A job may wait in a queue for days, so it starts only if all the paths in its `input_list` still exist.
@@ -82,8 +84,8 @@ MIN_SYNCED_DURATION_S = 1.0
 MAX_POLL_S = 5.0
 HEARTBEAT_INTERVAL_S = 60.0
 POLLS_PER_HEARTBEAT = 12  # A runner that polls the `stop` file writes a heartbeat once per this many polls.
-# The scheduler requeues the task soon after its lease expires, so the normal grace period could be too long.
-LEASE_GRACE_S = 2.0
+SUSPENDED_POLL_S = 0.5
+MAX_SUSPENDING_S = 3.0  # The scheduler requeues the task soon after its lease expires.
 LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it has read.
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
@@ -449,7 +451,7 @@ class JobRunner:
         self._no_children = True  # Whether all child processes have exited.
         self._started = self._ended = time.monotonic()
         self._kill_at: float | None = None
-        self._lease = read_lease()
+        self._lease, self._max_suspension_s = read_lease(), float(spec.get("max_suspension_s", [b"0"])[0])
         self._stop_reason: str | None = None
         self._error: str | None = None
         self._reserved_fd = reserve_space()
@@ -543,14 +545,16 @@ class JobRunner:
         if number == signal.SIGTSTP:  # Slurm announces SIGSTOP with this signal, which already stops the command.
             self._is_suspended, self._last_running = True, now
         elif number == signal.SIGCONT:
-            pause_s = now - max(self._last_running, self._continued, self._started)
+            self._postpone_deadlines(now - max(self._last_running, self._continued, self._started))
             self._is_suspended, self._continued = False, now
-            self._started += pause_s if self._status is None else 0.0
-            self._end_at, self._kill_at, self._checkpoint_at = (
-                None if at is None else at + pause_s for at in (self._end_at, self._kill_at, self._checkpoint_at)
-            )
         elif self._command and self._status is None:  # As with `sbatch --signal=B:USR1`, it is meant for the script.
             self._signal_command(number)
+
+    def _postpone_deadlines(self, pause_s: float) -> None:
+        self._started += pause_s if self._status is None else 0.0
+        self._end_at, self._kill_at, self._checkpoint_at = (
+            None if at is None else at + pause_s for at in (self._end_at, self._kill_at, self._checkpoint_at)
+        )
 
     def _detect_termination(self) -> None:
         """Find out whether the command has exited because the batch system is terminating the job.
@@ -744,7 +748,59 @@ class JobRunner:
         except BlockingIOError:
             pass
 
+    def _has_lease(self) -> bool:
+        if system.get_uptime_s() >= self._lease:
+            try:
+                self._lease = read_lease()
+            except (ValueError, IndexError):
+                pass  # The file is damaged, so the lease counts as not extended.
+        return system.get_uptime_s() < self._lease
+
+    def _wait_for_lease(self) -> bool:
+        """Suspend the job, and continue it when its lease is extended. Return False if it must be killed instead."""
+        since, suspended = time.monotonic(), self._suspend()
+        while suspended is not None and not read_text("stop") and signal.SIGTERM not in RECEIVED_SIGNALS:
+            pause_s = time.monotonic() - since
+            if self._has_lease():
+                self._postpone_deadlines(pause_s)
+                if self._recorder is not None:
+                    self._recorder.append(1, b"note: suspended for %.0f s, while no scheduler responded\n" % pause_s)
+                for pid in reversed(suspended):  # A parent must not find its child stopped.
+                    send_signal(pid, signal.SIGCONT)
+                return True
+            if pause_s >= self._max_suspension_s or not os.access("lease", os.F_OK):
+                break
+            touch_heartbeat()
+            select.select([self._wakeup], [], [], SUSPENDED_POLL_S)
+            self._read_signals()
+        return False
+
+    def _suspend(self) -> list[int] | None:
+        """Stop all of the job's processes and return them, parents first, or return `None` if that is impossible."""
+        stopped = set[int]()
+        deadline = time.monotonic() + MAX_SUSPENDING_S
+        while (pids := self._list_job_processes()) is not None and time.monotonic() < deadline:
+            if stopped.issuperset(pids):
+                return pids
+            for pid in pids:
+                try:
+                    os.kill(pid, signal.SIGSTOP)
+                except ProcessLookupError:
+                    pass
+                except PermissionError:
+                    return None
+            stopped.update(pids)
+            time.sleep(MIN_SAMPLE_INTERVAL_S)  # A process may have been about to fork.
+        return None
+
+    def _list_job_processes(self) -> list[int] | None:
+        return system.list_descendants()
+
     def _check_deadlines(self, now: float) -> None:
+        if not self._has_lease():
+            if not self._wait_for_lease():
+                self._stop_reason, self._kill_at, self._end_at = read_text("stop") or "lease", now, None
+            return
         if self._end_at is not None and now >= self._end_at:
             self._end_at = None
             self._terminate(self._stop_reason or "", self._grace_s)
@@ -755,14 +811,6 @@ class JobRunner:
             self._signal_command(self._checkpoint_signal)
         if self._orphan_detector is not None and self._orphan_detector.is_orphaned(now):
             self._terminate("orphaned", self._grace_s)
-            return
-        if system.get_uptime_s() >= self._lease:
-            try:
-                self._lease = read_lease()
-            except (ValueError, IndexError):
-                pass  # The file is damaged, so the lease counts as not extended.
-        if system.get_uptime_s() >= self._lease:
-            self._terminate("lease", min(self._grace_s, LEASE_GRACE_S))
         elif self._timeout_s is not None and now >= self._started + self._timeout_s:
             self._stop_after_checkpoint("timeout")
 
@@ -781,6 +829,8 @@ class JobRunner:
         pause = min(
             MAX_POLL_S, self._stop_poll_interval_s or MAX_POLL_S, self._usage.get_next_sample_delay_s(time.monotonic())
         )
+        if self._status is None:
+            pause = min(pause, self._lease - system.get_uptime_s())
         if self._is_batch_job:
             pause = min(pause, BATCH_POLL_S)
         if self._kill_at is not None:
@@ -788,7 +838,6 @@ class JobRunner:
         elif self._end_at is not None:
             pause = min(pause, self._end_at - time.monotonic())
         elif self._stop_reason is None:
-            pause = min(pause, self._lease - system.get_uptime_s())
             if self._checkpoint_at is not None:
                 pause = min(pause, self._checkpoint_at - time.monotonic())
             if self._timeout_s is not None:

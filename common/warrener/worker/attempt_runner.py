@@ -14,6 +14,7 @@ from typing import Any, Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.core.system import get_uptime_s
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.fs.project_roots import current_project
 from warrener.messages.files import FILES_FIELD
@@ -168,6 +169,8 @@ class AttemptRunner:
     def _on_timeout(self, attempt: ActiveAttempt, limit_s: float) -> None:
         loop = asyncio.get_running_loop()
         remaining_s = attempt.assignment.timeout_start_s + limit_s - loop.time()
+        if attempt.assignment.is_suspendable and (attempt.assignment.lease_until_s or 0.0) < get_uptime_s():
+            remaining_s = limit_s
         if remaining_s > 0:
             attempt.timer = loop.call_later(min(remaining_s, limit_s), self._on_timeout, attempt, limit_s)
         elif attempt.assignment.stop_reason is None:

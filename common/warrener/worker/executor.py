@@ -74,6 +74,8 @@ class AssignedAttempt:
     stop_reason: Literal["cancelled", "revoked"] | None = None
     timeout_start_s: float = float("-inf")
     """The event loop time from which the timeout counts, if the work had to wait first. Infinite while it waits."""
+    is_suspendable: bool = False
+    """Whether the work pauses by itself while its lease is expired, so that the worker need not stop it."""
     lingering_thread: Future[Any] | None = None
     """A thread that is still running although the attempt was stopped. It keeps its slots until it exits."""
     duration_s: float | None = None

@@ -448,7 +448,7 @@ class TargetTestSuite(_JobFixtures):
         await wait_for_output(target, started, "started")
         time.sleep(max(0.0, started_s + _EXPIRY_S + 2.0 - get_deadline_s(0)))  # noqa: ASYNC251 - freezes the worker
         ended = await _wait_for_result(target, started)
-        assert (ended.stop_reason, ended.exit_code) == (expiry.stop_reason, 5)
+        assert (ended.stop_reason, ended.exit_code) == (expiry.stop_reason, 5 if expiry.timeout_s else -signal.SIGKILL)
 
     async def test_extended_lease_keeps_job_running(self, target: Target, job: JobFactory) -> None:
         if not isinstance(target, LeaseEnforcingTarget):

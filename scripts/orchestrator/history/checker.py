@@ -18,6 +18,7 @@ If N trials have no failure, the failure rate is below 3/N with 95 % confidence 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -137,6 +138,12 @@ class _HistoryChecker:
                 found["duplicated"].append(f"attempt {run}/{task}/{attempt} started {times} times")
         self.report.final_states.update(self._ends.values())
         self._count_overlaps()
+        self._sum_discarded_work()
+
+    def _sum_discarded_work(self) -> None:
+        for (key, began_s), (later, later_s) in pairwise(sorted(self._began.items())):
+            if key[:2] == later[:2]:
+                self.report.discarded_s += self._ended.get(key, ("", later_s))[1] - began_s
 
     def _count_overlaps(self) -> None:
         for (run, task, attempt), (host, ended_s) in self._ended.items():

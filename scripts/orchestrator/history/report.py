@@ -30,6 +30,8 @@ class CampaignReport:
     """The number of jobs that kept running when their worker was killed, and finished in the same attempt."""
     overlapped: int = 0
     """The number of attempts that still ran after the next one began. A paused host may briefly run on when resumed."""
+    discarded_s: float = 0.0
+    """The time of job attempts that were repeated. One that logged no end counts until the next one started."""
     poisoned: int = 0
     """The number of tasks that were correctly quarantined because their workers were killed three times."""
     stale_reports: int = 0
@@ -81,6 +83,7 @@ class CampaignReport:
             "requeued": self.requeued,
             "recovered": self.recovered,
             "overlapped": self.overlapped,
+            "discarded_s": round(self.discarded_s, 1),
             "poisoned": self.poisoned,
             "stale_reports": self.stale_reports,
             "metrics": metrics,
@@ -95,6 +98,7 @@ class CampaignReport:
         rows += [("ended as", ", ".join(f"{end} {self.final_states[end]:,}" for end in FINAL_STATES))]
         rows += [("recovered by a new worker", f"{self.recovered:,}")]
         rows += [("tasks requeued", f"{self.requeued:,}"), ("of which kept running", f"{self.overlapped:,}")]
+        rows += [("discarded work, s (at most)", f"{self.discarded_s:,.0f}")]
         rows += [("quarantined as poison", f"{self.poisoned:,}")]
         rows += [("late reports, not applied", f"{self.stale_reports:,}")]
         rows += [(name.replace("_", " "), f"{count:,}") for name, count in sorted(self.counts.items())]

@@ -111,6 +111,7 @@ class JobExecutor:
         remote_python: The interpreter for function jobs on a remote target.
         inherit_env: Whether jobs that share this worker's files inherit its whole environment.
         default_image: The image for jobs without one, if the target runs every job in a container.
+        max_suspension_s: How long a job whose lease has expired waits for a scheduler.
     """
 
     kind = TaskKind.JOB
@@ -128,7 +129,9 @@ class JobExecutor:
         remote_python: str = "python3",
         inherit_env: bool = False,
         default_image: str = "",
+        max_suspension_s: float = 0.0,
     ) -> None:
+        self._max_suspension_s = max_suspension_s
         self._target, self._files, self._default_image = target, files, default_image
         self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
         self._poller, self.file_requests = JobStatusPoller(target), FileRequestHandler(files.stores)
@@ -279,6 +282,9 @@ class JobExecutor:
                 assignment, apply_default_image(assignment.parse_spec(JobSpec), self._default_image), job
             )
         on_staged()
+        if self.enforces_lease and assignment.dispatch.history is None:  # A workflow function is replayed instead.
+            job = replace(job, max_suspension_s=self._max_suspension_s)
+            assignment.is_suspendable = assignment.dispatch.on_lost == "retry"
         self._redactors[assignment.ref] = redactor
         if not self.enforces_lease:  # Free the memory, because thousands of jobs may be queued at the target for days.
             assignment.parsed_spec = None

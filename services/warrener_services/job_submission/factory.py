@@ -75,6 +75,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             environments=environments,
             remote_python=settings.target_python,
+            max_suspension_s=settings.max_suspension.total_seconds(),
             inherit_env=settings.inherit_env,
             default_image=provider.default_image,
         )

@@ -32,7 +32,7 @@ from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
 
 _LOST_MESSAGES: Final = {
-    "lease": "the job was stopped because its lease expired: the worker got no response from a scheduler",
+    "lease": "the job was killed because its lease expired, and no scheduler responded within WARRENER_MAX_SUSPENSION",
     "orphaned": "the job was stopped because no worker supervised it for longer than WARRENER_ORPHAN_AFTER",
     "purged": "the job was not started, because its host lost some of its inputs while it was queued, for example in a "
     "purge of the scratch file system; they are sent again for the next attempt",

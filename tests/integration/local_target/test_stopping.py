@@ -6,6 +6,7 @@ import os
 import signal
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.attempts import (
@@ -21,7 +22,7 @@ from tests.support.attempts import (
 from tests.support.waiting import wait_until
 from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
-from warrener_plugins.testing.targets import shell, start_job, wait_for_end
+from warrener_plugins.testing.targets import get_deadline_s, shell, start_job, wait_for_end
 
 
 class TestStops:
@@ -41,6 +42,22 @@ class TestStops:
         await wait_until((target.get_attempt_dir(started.ref) / "exit.json").exists)
         assert (await wait_for_end(target, started)).stop_reason == "lease"
         assert find_pids_with_env(str(output_file(target, started))) == []
+
+    @pytest.mark.parametrize(
+        ("is_extended", "end", "text"), [(True, (0, None), "done\n"), (False, (-9, "revoked"), "")]
+    )
+    async def test_job_is_suspended_until_a_scheduler_decides(self, target, job, tmp_path, *, is_extended, end, text):
+        waits = "trap 'echo late >count' TERM; echo $$ >pid; until [ -e go ]; do sleep 0.05; done; echo done >count"
+        started = await start_job(
+            target, job("setsid", "-fw", *shell(waits), timeout_s=6, max_suspension_s=600), lease_s=3
+        )
+        process = psutil.Process(int(await wait_until(lambda: read_text_or_empty(tmp_path / "pid"))))
+        await wait_until(lambda: process.status() in (psutil.STATUS_STOPPED, psutil.STATUS_DISK_SLEEP))  # Or in vfork.
+        await wait_until(lambda: get_deadline_s(0) > started.lease_until_s + 3.5)  # This outlasts the timeout.
+        (tmp_path / "go").touch()
+        await (target.extend_lease(started, get_deadline_s(60)) if is_extended else target.kill(started, "revoked"))
+        ended = await wait_for_end(target, started)
+        assert ((ended.exit_code, ended.stop_reason), read_text_or_empty(tmp_path / "count")) == (end, text)
 
     async def test_job_with_expired_lease_does_not_start(self, target, job, tmp_path):
         started = await start_job(target, job(*shell("echo ran >> count")), lease_s=-1)

@@ -97,6 +97,9 @@ class AttemptLeaseTracker:
     def _extend(self, attempt: ActiveAttempt, until_s: float) -> None:
         known_s = attempt.assignment.lease_until_s
         if known_s is None or until_s > known_s:
+            now_s = self._instance.clock.uptime_s()
+            if attempt.assignment.is_suspendable and known_s is not None and known_s < now_s:
+                attempt.assignment.timeout_start_s += min(now_s, until_s) - known_s
             attempt.assignment.lease_until_s = until_s
             self._wake_if_due_sooner(attempt)  # A recovered job may not have had a lease so far.
             if self._recoverable_executor is not None:
@@ -111,7 +114,8 @@ class AttemptLeaseTracker:
     async def enforce_expiry(self) -> None:
         """Stop each attempt whose lease is about to expire. Runs until cancelled.
 
-        Attempts that would not be retried elsewhere (`on_lost` is `hold` or `fail`) keep running.
+        Attempts that would not be retried elsewhere (`on_lost` is `hold` or `fail`) keep running. Suspended jobs
+        stay in the heartbeats, until a scheduler extends their leases or revokes them.
         """
         while True:
             self._changed.clear()
@@ -138,6 +142,6 @@ class AttemptLeaseTracker:
 
     def _get_fence_time_s(self, attempt: ActiveAttempt) -> float | None:
         until_s = attempt.assignment.lease_until_s
-        if until_s is None or attempt.dispatch.on_lost != "retry":
+        if until_s is None or attempt.dispatch.on_lost != "retry" or attempt.assignment.is_suspendable:
             return None
         return max(until_s - get_lease_margin_s(attempt.dispatch.lease_s), attempt.fence_from_s)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -44,6 +45,8 @@ def load_local_settings(
         settings = settings.model_copy(update={"trust_workflow_directories": True})
     if "inherit_env" not in settings.model_fields_set:  # Over TCP, other people may be able to submit jobs.
         settings = settings.model_copy(update={"inherit_env": settings.listen_url.startswith("unix:")})
+    if "max_suspension" not in settings.model_fields_set and settings.listen_url.startswith("unix:"):
+        settings = settings.model_copy(update={"max_suspension": timedelta(minutes=1)})  # Nothing restarts this server.
     if not settings.mail_servers:
         settings = settings.model_copy(update={"mail_servers": (LOCAL_MAIL_SERVER,)})
     if not settings.local_stage_roots and (root := (project or Path()).absolute()) != Path("/"):

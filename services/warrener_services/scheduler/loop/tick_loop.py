@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 
 import structlog
 
@@ -45,6 +46,8 @@ _MAX_CONCURRENT_ROUNDS = 2
 _MAX_MESSAGE_TRIES = 3
 _MAX_ROUND_RETRIES = 3
 """How often a whole round is retried when the database rejects its changes."""
+_STALL_AFTER = timedelta(seconds=5)
+"""A longer time between two ticks counts as an outage, such as a frozen database or a host that was asleep."""
 _ROUND_TIMEOUT_S = 90.0
 """The maximum duration of a round. It is longer than the database and broker timeouts."""
 
@@ -102,6 +105,7 @@ class TickLoop:
         self._request_rebalance = request_rebalance
         self._signal_events = signal_events
         self._metrics, self._export_spans = metrics, export_spans
+        self._last_tick_at = clock.now()
         self._batch_sizer = MessageBatchSizer()
         self._in_progress: deque[_InFlightTick] = deque()
         self._postponed: set[int] = set()  # The `id()` of each submission that a tick has postponed.
@@ -204,6 +208,9 @@ class TickLoop:
         self, deliveries: Sequence[BrokerDelivery], computed: asyncio.Event | None = None, *, poll: bool = True
     ) -> None:
         sent, now = self._publisher.take_confirmed(), self._clock.now()
+        if now - self._last_tick_at > _STALL_AFTER:  # The workers' heartbeats could not be handled in that time.
+            self._engine.state.peers.reconnected_at = now
+        self._last_tick_at = now
         crash_point("scheduler.before-commit")
 
         def work(tx: Transaction) -> tuple[PostCommitActions, ChangeSet]:
