@@ -29,7 +29,13 @@ from warrener.core.ids import get_creation_key
 from warrener.files.base import MissingContentError
 from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
 from warrener.files.digests import lock
-from warrener.files.directory_store import DigestMismatchError, DirectoryStore, copy_content
+from warrener.files.directory_store import (
+    DigestMismatchError,
+    DirectoryStore,
+    copy_content,
+    fold_path,
+    reject_name_collisions,
+)
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.safe_io import close_on_fork, open_directory, open_regular_file, try_lock, write_atomically
@@ -105,11 +111,13 @@ class Delivery:
         if keeps_changes:
             kept = [entry for entry in plan.entries if not self._is_foreign(entry.path)]
             plan = plan._replace(entries=kept, stale=[*filterfalse(self._is_foreign, plan.stale)])
+        reject_name_collisions((entry.path for entry in plan.entries), self._directory)
+        removed = {*map(fold_path, plan.stale)}  # Where case is ignored, removing `A` also removes `a`.
         self.superseded, changes = plan.superseded, list[Entry]()
         for entry in plan.entries:
             self._check_allowed(entry)
             found = self._inspect(entry.path, is_followed=entry.kind == "directory")
-            if found is None or found.identity != entry.identity:
+            if found is None or found.identity != entry.identity or fold_path(entry.path) in removed:
                 changes.append(entry)
             self._record.begin(entry, found, run)
         files = [entry for entry in changes if entry.kind == "file"]
@@ -144,6 +152,8 @@ class Delivery:
             system.sync_filesystem(temporary)
             for name in plan.stale:
                 self._remove(name)
+            self.close()
+            self._real_dirs = {"": self._directory}  # A directory may have been removed under another spelling.
             for number, entry in enumerate(changes):
                 self._install(entry, str(number), temporary)
             system.sync_filesystem(temporary)

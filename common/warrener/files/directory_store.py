@@ -16,7 +16,9 @@ import hashlib
 import os
 import secrets
 import stat
+import tempfile
 import time
+import unicodedata
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
@@ -312,3 +314,30 @@ def _sync(path: Path | str) -> None:
             raise
     finally:
         os.close(descriptor)
+
+
+def fold_path(path: str) -> str:
+    """Return a text that is equal for paths that differ only in case, or in the encoding of their accents."""
+    return unicodedata.normalize("NFD", path).casefold()
+
+
+def reject_name_collisions(paths: Iterable[str], directory: Path | str) -> None:
+    """Raise `OSError` if a directory, which need not exist, cannot keep relative paths or their parents apart."""
+    spellings: dict[str, str] = {}
+    for path in paths:
+        name = path
+        while name and (other := spellings.get(folded := fold_path(name))) != name:
+            if other is not None:
+                if not _ignores_case(Path(directory)):
+                    return
+                raise OSError(
+                    f"{other} and {name} would be the same file in {directory}, whose file system ignores case; "
+                    "rename one of them, or use a case-sensitive volume"
+                )
+            spellings[folded], name = name, name.rpartition("/")[0]
+
+
+def _ignores_case(directory: Path) -> bool:
+    directory.mkdir(parents=True, exist_ok=True)
+    with tempfile.NamedTemporaryFile(prefix=".warrener-", dir=directory) as probe:
+        return os.path.lexists(directory / Path(probe.name).name.upper())

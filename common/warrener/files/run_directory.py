@@ -16,7 +16,7 @@ from pathlib import Path
 
 from warrener.core.system import try_reflink
 from warrener.files.digests import read_chunks
-from warrener.files.directory_store import DirectoryStore
+from warrener.files.directory_store import DirectoryStore, reject_name_collisions
 from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.safe_io import open_directory, open_regular_file
 from warrener.fs.threads import raise_if_cancelled
@@ -42,6 +42,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
         name: Entry(name, "directory") for name in {parent for path in entries for parent in iter_parents(path)}
     }
     directory.mkdir(parents=True, exist_ok=True)
+    reject_name_collisions(entries, directory)
     absent, can_clone = [], True
     with open_directory(directory) as dir_fd:
         with suppress(OSError):  # Some cluster file systems have no locks.

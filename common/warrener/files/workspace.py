@@ -33,7 +33,7 @@ from typing import Any, Literal, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.files.digests import DigestCache, get_signature, read_chunks
-from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError, DirectoryStore
+from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError, DirectoryStore, reject_name_collisions
 from warrener.files.manifest import (
     Entry,
     Manifest,
@@ -238,6 +238,7 @@ class Workspace:
     def _place(self, entries: Sequence[Entry], root: str, nesting: str, placed: _Placed) -> set[str]:
         """Create entries below a subdirectory, and return the keys of those whose content turned out to be missing."""
         paths, base, missing = _locate(entries, nesting), f"{self._path}/{root}", set[str]()
+        reject_name_collisions(paths, base)
         outputs = PathPatterns((*placed.plan.outputs, *placed.plan.writable))
         for parent in sorted({name.rpartition("/")[0] for name in paths}):
             _create_directories(f"{base}/{parent}")
