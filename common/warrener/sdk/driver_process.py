@@ -45,6 +45,8 @@ from warrener.sdk.random_streams import seed_workflow
 
 REQUESTS_PIPE, REPLIES_PIPE = "to-driver", "from-driver"
 """The names of the pipes in the `results` directory of the job."""
+_MAX_WRITE_BYTES = 4096
+"""macOS announces data in a named pipe only when a write has finished, so each write must fit into the pipe."""
 _MAX_MESSAGE_LENGTH = 4_000
 
 
@@ -178,8 +180,10 @@ class DriverProcess:
         _wait_for_log(self._streams)
         os.read(self._acquire, 1)
         try:
-            self._replies.write(json.dumps(message, separators=(",", ":")).encode() + b"\n")
-            self._replies.flush()
+            line = json.dumps(message, separators=(",", ":")).encode() + b"\n"
+            for start in range(0, len(line), _MAX_WRITE_BYTES):
+                self._replies.write(line[start : start + _MAX_WRITE_BYTES])
+                self._replies.flush()
             return self._read()
         finally:
             os.write(self._release, b".")
