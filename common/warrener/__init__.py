@@ -11,8 +11,14 @@ The public exceptions, such as `InvalidWorkflowError`, are exported too. Each na
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
+
+if sys.platform == "win32":
+    raise ImportError(
+        "Warrener does not run directly on Windows. Install it in WSL: https://learn.microsoft.com/windows/wsl/install"
+    )
 
 if TYPE_CHECKING:
     from warrener.api.runs import RunRequest

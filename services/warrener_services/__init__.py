@@ -1,6 +1,9 @@
 """The Warrener services and the command-line interface."""
 
-from warrener.runtime.gc_tuning import set_gc_thresholds
+try:
+    from warrener.runtime.gc_tuning import set_gc_thresholds
+except ImportError as error:  # On Windows, the command prints the library's advice without a traceback.
+    raise SystemExit(error.msg) from None
 
 # Tune the garbage collector before a service imports its modules, which creates many objects but hardly any garbage.
 set_gc_thresholds()

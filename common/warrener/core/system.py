@@ -63,6 +63,7 @@ SUPPORTS_FORK_SERVERS = not _IS_PORTABLE
 """The system libraries of macOS can crash after a fork, and its kernel can close a socket that is being passed on."""
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
+_prlimit: Callable[..., int]
 if not _IS_PORTABLE:
     _prlimit = _LIBC.prlimit  # Otherwise every forked command would create this and the next again.
 _Limits = ctypes.c_ulong * 2

@@ -47,7 +47,10 @@ class FileAccess(NamedTuple):
 def find_strace(search_path: str | None) -> tuple[str, ...]:
     """Return `strace` with its options. Raise `TaskFailedError` if it does not work on this host. This blocks."""
     if (program := shutil.which("strace", path=search_path)) is None:
-        message = "--check-inputs needs strace on the PATH of the job's host; install it, as in `apt install strace`"
+        message = (
+            "--check-inputs needs strace on the PATH of the job's host; install it, as in `apt install strace`. "
+            "macOS has no strace, so run this check on Linux"
+        )
         raise TaskFailedError(FailureCause.REJECTED, message)
     command = (program, *_OPTIONS)
     done = subprocess.run([*command, "/bin/sh", "-c", ""], capture_output=True, text=True, check=False)  # noqa: S603

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
 
 import pytest
 
+from warrener.core.errors import TaskFailedError
 from warrener.environments.image_references import ImageReference
 from warrener.workflows.spec.software import SoftwareSpec
+from warrener_services.env_setup.builders.container import ContainerImageBuilder
 from warrener_services.env_setup.builders.image_digest import fetch_digest
 
 DIGEST = "sha256:" + "0" * 64
@@ -32,6 +35,12 @@ def test_names_get_the_defaults_of_docker(text, full):
 def test_names_cannot_be_options_or_shell_syntax(field, text):
     with pytest.raises(ValueError, match="is not a valid"):
         SoftwareSpec.model_validate({field: text})
+
+
+async def test_image_is_rejected_on_a_mac():
+    request, host = SimpleNamespace(requirements=["debian"]), SimpleNamespace(platform="darwin arm64  ")
+    with pytest.raises(TaskFailedError, match="containers need Linux"):
+        await ContainerImageBuilder(prefers_sif=False).plan(request, host)
 
 
 class TokenRegistry(BaseHTTPRequestHandler):

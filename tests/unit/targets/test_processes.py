@@ -7,6 +7,7 @@ import re
 import resource
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import psutil
@@ -18,7 +19,10 @@ from warrener.targets.runner import read_secrets
 
 ROOT = Path(__file__).parents[3]
 OPTIONAL_FUNCTIONS = re.compile(r"\.(pidfd_\w+|memfd_create|copy_file_range|eventfd|splice|F_ADD_SEALS)\b|setsid=True")
-LINUX_INTERFACES = re.compile(r"\.(O_PATH|O_TMPFILE|CLOCK_BOOTTIME|SOCK_SEQPACKET|F_SETSIG|sched_\w+|prctl|prlimit)\b")
+LINUX_INTERFACES = re.compile(
+    r"\.(O_PATH|O_TMPFILE|CLOCK_BOOTTIME|SOCK_SEQPACKET|F_SETSIG|sched_\w+|prctl|prlimit|\w+xattr|fdatasync)\b"
+    r"|/proc/self/fd|MSG_CMSG_CLOEXEC|socket\.MSG_NOSIGNAL"
+)
 
 
 def test_only_the_system_module_uses_linux_interfaces_and_none_uses_optional_functions():
@@ -27,6 +31,13 @@ def test_only_the_system_module_uses_linux_interfaces_and_none_uses_optional_fun
     }
     assert [path.name for path, text in sources.items() if OPTIONAL_FUNCTIONS.search(text)] == []
     assert [path.name for path, text in sources.items() if LINUX_INTERFACES.search(text)] == ["system.py"]
+
+
+def test_command_points_to_wsl_on_windows():
+    program = "import sys; sys.platform = 'win32'; import warrener_services.cli.__main__"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    [line] = done.stderr.splitlines()
+    assert (done.returncode, "Install it in WSL" in line) == (1, True)
 
 
 def test_is_alive_raises_if_file_descriptors_run_out():

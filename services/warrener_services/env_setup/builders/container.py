@@ -52,6 +52,9 @@ class ContainerImageBuilder(EnvironmentBuilder):
             ImageReference.parse(requirement)
 
     async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
+        if host.platform.startswith("darwin"):  # The runner could not see the processes in the engine's own Linux.
+            message = "jobs in containers need Linux; choose a `target` that runs it, or use `conda` or `pip` on a Mac"
+            raise TaskFailedError(FailureCause.REJECTED, message)
         image = request.requirements[0]
         sif = _SIF_PATTERN.fullmatch(image)
         engine = await _choose_engine(host, _SIF_ENGINES if sif else self._engines)
