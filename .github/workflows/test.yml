@@ -39,3 +39,17 @@ jobs:
           init-shell: none
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: scripts/test --all
+
+  macos:
+    # On a Mac, scripts/test runs the README's examples, Ctrl-C and recovery with the installed wheel.
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.12"
+      - run: scripts/test
+      - run: scripts/demo
