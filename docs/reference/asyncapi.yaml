@@ -1530,6 +1530,7 @@ components:
               enum:
               - finished
               - expired
+              - deleted
               - unknown
               type: string
           title: Runs
@@ -3445,6 +3446,8 @@ components:
 
         - `clean` deletes what `cleanup` allows.
 
+        - `measure` returns as `freed` the size of all stored contents, with the `task` of their layers as their `kind`.
+
         - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.'
       properties:
         to:
@@ -3493,6 +3496,7 @@ components:
           - deleted
           - survey
           - clean
+          - measure
           - remember
           title: Action
           type: string
@@ -3694,7 +3698,7 @@ components:
           default: []
           items:
             $ref: '#/components/schemas/FreedSpace'
-          maxItems: 100
+          maxItems: 1000
           title: Freed
           type: array
         warnings:

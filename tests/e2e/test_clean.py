@@ -73,6 +73,32 @@ def test_only_the_latest_and_the_latest_successful_run_keep_their_files(project:
     assert project.read_lines("b.txt") == ["ba1"]
 
 
+def test_deleted_run_leaves_its_text_in_no_row_and_no_file(project: Project) -> None:
+    kept = run(project, "1")
+    tasks = {
+        "a": {
+            "outputs": "a",
+            "shell": "echo canary {{ params.p }} | tee a; seq 900000; echo '\"canary\"' >$WARRENER_OUTPUT",
+        },
+        "b": {"inputs": "a", "outputs": "b", "shell": "cp a b; cat a >&2; exit 1"},
+    }
+    project.write("w.yaml", params={"p": ""}, tasks=tasks)
+    project.run("warrener", "run", "w.yaml", "-p", "p=canary", "--quiet", exit_code=1)
+    contents = project.directory.glob(".warrener/site/store/default/??/*")
+    unused, row = json.loads(project.run("warrener", "admin", "usage", "--json"))["rows"]
+    assert (row["runs"], row["jobs"], row["cpu_s"] > 0) == (2, 4, True)
+    assert unused["stored_bytes"] + row["stored_bytes"] == sum(path.stat().st_size for path in contents)
+    assert "(total)" in project.run("warrener", "admin", "usage")
+
+    project.run("warrener", "runs", "delete", "last", "--yes")
+    assert query(project, "SELECT id FROM runs") == [kept]
+    with closing(sqlite3.connect(f"file:{project.directory}/.warrener/warrener.db?immutable=1", uri=True)) as database:
+        assert [line for line in database.iterdump() if "canary" in line] == []
+    project.run("grep", "-rl", "canary", ".warrener/site", exit_code=1)
+    run(project, "1")
+    assert len(project.read_lines("executed")) == 1
+
+
 def test_missing_manifest_of_a_kept_run_spares_all_contents(project: Project) -> None:
     site = project.directory / ".warrener/site"
     run(project, "1")
@@ -150,3 +176,7 @@ def test_shared_server_deletes_old_uploads_and_contents(server: str, expected: t
         items = json.loads(warrener("clean", "--yes", "--json"))["items"]
         found = {(item["kind"], item["place"].partition("/")[0]) for item in items}
         assert {("stored files", ""), expected} <= found
+        usage = json.loads(warrener("admin", "usage", "--json"))
+        assert [(it["jobs"], it["cpu_s"] > 0, it["stored_bytes"] > 0) for it in usage["rows"] if it["owner"]] == [
+            (6, True, True)
+        ]

@@ -31,6 +31,7 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
             "WARRENER_BROKER": amqp_url,
             "WARRENER_STORE": postgresql_url,
             "WARRENER_LISTEN": f"unix:{tmp_path}/gateway",
+            "WARRENER_PUBLIC_URL": "https://lab.example",
             "WARRENER_SLOTS": "4",
             "WARRENER_LEASE": "10s",
             "WARRENER_MAIL_SERVERS": f"smtp://127.0.0.1:{smtp.port}",
@@ -55,6 +56,14 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
                 )
                 try:
                     await wait_until(lambda: _has_running_job(client), timeout_s=90)
+                    held = await client.submit(
+                        {"workflow": "held", "tasks": {"t": {"shell": "sleep 30", "priority": 9, "on_lost": "hold"}}}
+                    )
+                    await wait_until(
+                        lambda: client.get_status(held.id),
+                        lambda run: "running" in [t.state for t in run.tasks],
+                        timeout_s=90,
+                    )
                     await asyncio.to_thread(fleet.kill, "job_submission")
                     fleet.start("job_submission@2")
                     output, errors = await orchestrator.communicate()
@@ -68,6 +77,7 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
     totals = json.loads(output.splitlines()[-1])
     assert (totals["accepted"], totals["lost"], totals["duplicated"]) == (RUNS, 0, 0)
     assert alert["Subject"].startswith(f"[warrener] Worker lost: {VICTIM}")
+    assert f"https://lab.example/runs/{held.id}" in alert.get_body("plain").get_content()
     assert smtp.recipients[0] == "admin@lab.example"
 
 

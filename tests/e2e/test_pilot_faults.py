@@ -91,7 +91,7 @@ def test_no_task_is_lost_or_runs_twice_at_once_and_no_pilot_is_left(project: Pro
     Random(SEED).shuffle(faults)
     try:
         for number, fault in enumerate(faults):
-            wait_until_sync(lambda n=number: len([*home.glob("done*")]) >= 10 * n - 8, timeout_s=400)
+            wait_until_sync(lambda n=number: len([*home.glob("done*")]) >= 6 * n, timeout_s=400)
             _, job, node = wait_until_sync(find_running, timeout_s=400)
             print(number, fault.__name__, job, flush=True)  # noqa: T201
             fault()

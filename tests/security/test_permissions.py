@@ -127,7 +127,7 @@ MATRIX = [
         "GET ~/overview", "GET /", "GET /runs"),
     *expect("submitter list", "401 401 404 404 404 403 403 200 200 200 200", "GET /runs/cancel", "GET /runs/rerun"),
     *expect("maintainer list", "401 401 404 404 404 403 403 403 403 200 200",
-        "GET ~/audit-events?limit=1000", "GET /audit"),
+        "GET ~/audit-events?limit=1000", "GET ~/usage?since=2020-01-01T00:00:00Z", "GET /audit"),
 
     *expect("viewer project", "401 401 404 404 404 200 200 200 200 200 200",
         "GET ~/workflows?wait_reason=true", "GET ~/workflows/nightly", "GET ~/deployments", "GET ~/deployments/nightly",
@@ -200,6 +200,7 @@ MATRIX = [
         "GET /dead-letters", "GET /dead-letters/$dead_letter"),
     *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 201",
         ("POST ~/users", {"name": "$new_name"}), ("POST ~/projects", {"name": "$new_name"})),
+    *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 409", "POST ~/runs/$new_run/delete"),
     *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 202", "POST ~/alerts/test"),
 
     # A stream of a page that the caller may not see starts too, but sends only the page's status.

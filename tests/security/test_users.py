@@ -31,7 +31,14 @@ from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from warrener.api.base import RequestModel, attribute_requests_to
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
+from warrener.client.transport import HttpResponseReader
+from warrener.core.errors import (
+    ConflictError,
+    ForbiddenError,
+    InvalidRequestError,
+    NotFoundError,
+    StoreUnavailableError,
+)
 from warrener.core.users import MemberKind, hash_token, is_user_name
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
@@ -46,6 +53,7 @@ from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddre
 from warrener_services.gateway.middleware.request_guard import AsgiApp, Receive, RequestGuardMiddleware, Scope, Send
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.middleware.sessions import SessionManager
+from warrener_services.gossip.alerting.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 
 ON_BOTH_DATABASES = pytest.mark.parametrize("gateway", ["sqlite", POSTGRESQL], indirect=True)
 REVOCATION_DELAY = timedelta(seconds=5 - users.CHECK_INTERVAL_S - users.WATCH_TIMEOUT_S)
@@ -496,3 +504,34 @@ async def test_only_the_user_or_an_administrator_changes_the_default_project(
         await gateway.call(bob, "GET /datasets", 200 if chosen in roles else 404)
         if roles and chosen not in roles:
             assert "warrener auth use" in str(await gateway.call(bob, "POST /runs", 404, workflow=WORKFLOW))
+
+
+async def test_token_warns_its_user_and_the_administrators_before_it_expires(gateway: Gateway) -> None:
+    await gateway.call(TOKEN, "POST /users", 201, name="ada", is_admin=True)
+    created = await gateway.call(TOKEN, "POST /tokens", 201, name="laptop", user="ada", lifetime="30d")
+    monitor, seen = RunDelayMonitor(gateway.store, DelayAlertThresholds), []
+    for days in (22, 2):
+        gateway.now += timedelta(days=days)
+        response = await gateway.http.get("/api/v1/me", headers=bearer(created["token"]))
+        kinds = [alert.kind for alert, _ in await monitor.poll(gateway.now) if not alert.resolved]
+        seen.append(("warrener-warning" in response.headers, kinds))
+    assert seen == [(False, []), (True, ["token-expiring"])]
+    with pytest.warns(UserWarning, match=f"the token {created['id']} expires at"):
+        HttpResponseReader().feed(
+            f"HTTP/1.1 204 OK\r\nWarrener-Warning: {response.headers['warrener-warning']}\r\n\r\n".encode()
+        )
+
+
+async def test_users_never_see_the_address_of_the_database() -> None:
+    async with open_store("postgresql://operator:x@127.0.0.1:1/db", is_public=True) as store:
+        with pytest.raises(StoreUnavailableError, match=r"^the database is not available; [a-z ,']+$"):
+            await store.now()
+
+
+async def test_connection_that_the_database_has_closed_fails_no_request(postgresql_url: str) -> None:
+    async with open_store(postgresql_url) as store, open_store(postgresql_url) as other:
+        await store.migrate(shards=SHARDS)
+        session = await store.read_raw(lambda it: it.connection.driver_connection)
+        await other.read_raw(lambda it: it.exec_driver_sql(f"SELECT pg_terminate_backend({session.get_server_pid()})"))
+        await wait_until(session.is_closed)
+        assert await store.read(lambda tx: tx.file_references.sum_usage("lab", datetime.now(UTC))) == {}

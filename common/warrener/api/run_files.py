@@ -116,3 +116,22 @@ class CleanupView(ResponseModel):
     items: list[FreedSpaceView]
     warnings: list[str] = Field(description="Why files were kept that may be unused.")
     errors: list[str] = Field(description="What could not be reached or deleted.")
+
+
+class OwnerUsageView(ResponseModel):
+    """What the runs of one owner in a project have used. The empty owner has the uploads and the unused files."""
+
+    project: str
+    owner: str
+    runs: int
+    jobs: int = Field(description="The finished attempts of jobs.")
+    cpu_s: float = Field(description="Their measured CPU time.")
+    reserved_cpu_s: float = Field(description="Their run time, multiplied by their requested cores or else by one.")
+    stored_bytes: int = Field(description="The present size of the stored files of runs of any age.")
+
+
+class UsageReportView(ResponseModel):
+    """The usage of some projects."""
+
+    rows: list[OwnerUsageView]
+    errors: list[str] = Field(description="Why some stored files were not measured.")

@@ -219,6 +219,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     drive = blocking(_CombinedClientApi.drive)
     check_inputs = blocking(_CombinedClientApi.check_inputs)
     throttle = blocking(_CombinedClientApi.throttle)
+    delete_run = blocking(_CombinedClientApi.delete_run)
+    get_usage = blocking(_CombinedClientApi.get_usage)
     clean = blocking(_CombinedClientApi.clean)
     list_dependencies = blocking(_CombinedClientApi.list_dependencies)
     explain_run = blocking(_CombinedClientApi.explain_run)

@@ -13,11 +13,12 @@ import os
 import select
 import socket
 import time
+import warnings
 from base64 import b64encode
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
@@ -75,6 +76,8 @@ class HttpResponseReader:
         else:  # A body without a length ends with its connection.
             self.on_message_complete()
         if self.response is not None:
+            if warning := self._headers.get(b"warrener-warning"):
+                _warn_once(warning)
             del self._parser  # The reference cycle would keep the body in memory until the next garbage collection.
 
     def on_message_begin(self) -> None:
@@ -102,6 +105,11 @@ class HttpResponseReader:
             body = b"".join(self._chunks)
             self.response = HttpResponse(self._status, body, self._reason.decode("latin-1"), retry_after)
             self.is_reusable = self._parser.should_keep_alive()
+
+
+@lru_cache(maxsize=16)
+def _warn_once(text: bytes) -> None:
+    warnings.warn(text.decode("ascii", "replace"), stacklevel=1)
 
 
 class HttpTransportBase:

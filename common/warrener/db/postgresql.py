@@ -15,6 +15,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, cast
 
 from sqlalchemy import URL, Connection, Engine, create_engine
+from sqlalchemy.exc import DisconnectionError
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from warrener.db.change_writer import WRITE_WAL_RECORD, write_to_postgresql
@@ -146,6 +147,12 @@ async def _run_in_greenlet(work: Callable[..., T], *arguments: Any) -> T:
     return await greenlet_spawn(work, *arguments, _require_await=False)
 
 
+def _replace_if_closed(connection: Any, *_: object) -> None:
+    """Make the pool reconnect if the server has restarted while a connection was idle. This needs no round trip."""
+    if connection.driver_connection.is_closed():
+        raise DisconnectionError
+
+
 def _create_postgresql_engine(
     connect: Callable[..., Awaitable[PrimaryConnection]],
     connections: int,
@@ -159,6 +166,7 @@ def _create_postgresql_engine(
         pool_size=connections,
         max_overflow=0,
         pool_timeout=10,
+        pool_events=[(_replace_if_closed, "checkout")],
         hide_parameters=True,  # Errors are logged, and submitted values must not appear in the log.
         connect_args={
             "async_creator_fn": connect,

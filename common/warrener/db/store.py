@@ -8,10 +8,12 @@ per transaction instead of one per statement.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
+import structlog
 from sqlalchemy import URL, Connection, func, insert, make_url, select
 from sqlalchemy.exc import (
     ArgumentError,
@@ -40,6 +42,10 @@ from warrener.db.postgresql import PostgresqlDriver
 from warrener.db.sqlite import SqliteDriver, raise_if_corrupt
 from warrener.db.tables import installation, restore_points, shards
 
+log = structlog.get_logger(__name__)
+
+_PUBLIC_MESSAGE = "the database is not available; try again later, or ask an administrator to read the gateway's log"
+_LOG_INTERVAL_S = 10.0
 _SQLITE_PREFIX = "sqlite:///"
 _URL_PARAMETERS = {"sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl"}
 """The supported query parameters of a PostgreSQL URL. The client programs that create backups support them too."""
@@ -86,10 +92,10 @@ def _reject_unknown_parameters(url: URL) -> None:
 
 
 class SqlStore(AsyncCloseable):
-    """The implementation of `Store` on top of a `DatabaseDriver`."""
+    """The implementation of `Store` on top of a `DatabaseDriver`. See `open_store` for `is_public`."""
 
-    def __init__(self, database: DatabaseDriver) -> None:
-        self._database = database
+    def __init__(self, database: DatabaseDriver, *, is_public: bool = False) -> None:
+        self._database, self._is_public, self._log_after_s = database, is_public, 0.0
         self._last_write = PendingDatabaseWrite()
 
     async def migrate(self, *, shards: int) -> InstallationInfo:
@@ -145,25 +151,28 @@ class SqlStore(AsyncCloseable):
             return await operation
         except (DBAPIError, DisconnectionError, ResourceClosedError, PoolTimeoutError, OSError) as error:
             if _is_data_error(error):
-                raise StoreRejectedError(
-                    f"{self._database.description} rejected the data: {_describe_cause(error)}"
-                ) from error
-            raise StoreUnavailableError(
-                f"{self._database.description} is not available: {_describe_cause(error)}"
-            ) from error
+                raise StoreRejectedError(f"the database rejected the data: {_describe_cause(error)}") from error
+            message = f"{self._database.description} is not available: {_describe_cause(error)}"
+            if self._is_public and time.monotonic() >= self._log_after_s:
+                self._log_after_s = time.monotonic() + _LOG_INTERVAL_S
+                log.warning("cannot use the database", reason=message)
+            raise StoreUnavailableError(_PUBLIC_MESSAGE if self._is_public else message) from error
         except StatementError as error:
             if isinstance(error.orig, StoreRejectedError):  # A column type rejected the value.
                 raise error.orig from None
             raise
 
 
-def open_store(url: str) -> SqlStore:
-    """Create the store for a `postgresql://…` or `sqlite:///path` URL. It connects on first use."""
+def open_store(url: str, *, is_public: bool = False) -> SqlStore:
+    """Create the store for a `postgresql://…` or `sqlite:///path` URL. It connects on first use.
+
+    With `is_public`, users see its errors, so a server's address and messages go only to the log.
+    """
     servers = parse_database_url(url)
     if servers[0].get_backend_name() == "sqlite":
         path = Path(servers[0].database or "")
         return SqlStore(SqliteDriver(path))
-    return SqlStore(PostgresqlDriver(servers))
+    return SqlStore(PostgresqlDriver(servers), is_public=is_public)
 
 
 def _read_database_time(connection: Connection) -> datetime:

@@ -13,10 +13,12 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Collection, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import groupby, islice
+from operator import attrgetter
 from typing import Protocol, runtime_checkable
 
 from warrener.files.base import ContentStore, JobHost, Storage
@@ -62,7 +64,7 @@ class _OwnSite:
 
 
 async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> RunFileResponse:
-    """Answer a request with the action `survey` or `clean`. Raise `OSError` if a manifest or a store is unreadable."""
+    """Answer a request to `survey`, `clean` or `measure`. Raise `OSError` if a manifest or a store is unreadable."""
     project, order, own_site = request.project, request.cleanup, _OwnSite(stores)
     files = stores.open(project, _refuse_to_wait)
     places: list[tuple[str, ContentStore, CleanableHost | None]] = [
@@ -70,13 +72,15 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
     ]
     if isinstance(host, CleanableHost):
         places.append((f"{host.name}:{host.site.root}", host.get_store(project), host))
-    if order is None:
+    if request.action == "survey":
         runs = {run for *_, site in places if site for run in (await site.survey_site(project)).runs}
         return RunFileResponse(runs=random.sample([*runs], min(len(runs), MAX_CLEANED_RUNS)))
     if stores.storage is not None:
         places.append((stores.storage.url, stores.storage.get_store(project), None))
     if (store := host.get_store(project)).name not in {known.name for _, known, _ in places}:
         places.append((store.name, store, None))
+    if order is None:
+        return await _measure(request.layers, files, {name: store for name, store, _ in places})
 
     response = RunFileResponse()
     kept, response.tasks[:] = await _mark(request.layers, files)
@@ -104,6 +108,16 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
             await store.delete([content.key for content in unused[start : start + _BATCH_KEYS]])
         response.freed.extend(FreedSpace(name, kind, len(one), sum(one)) for kind, one in sizes.items() if one)
     return RunFileResponse.model_validate(response.model_dump())
+
+
+async def _measure(layers: Sequence[Layer], files: RunFiles, stores: Mapping[str, ContentStore]) -> RunFileResponse:
+    groups, sizes = dict[str, str](), defaultdict[tuple[str, str], list[int]](list)
+    for task, group in groupby(layers, attrgetter("task")):
+        groups |= dict.fromkeys((await _mark([*group], files))[0], str(task))
+    for name, store in stores.items():
+        for content in await store.list_contents():
+            sizes[name, groups.get(content.key, "")].append(content.size_bytes)
+    return RunFileResponse(freed=[FreedSpace(*key, len(one), sum(one)) for key, one in sizes.items()])
 
 
 async def _mark(layers: Sequence[Layer], files: RunFiles) -> tuple[set[str], list[int]]:

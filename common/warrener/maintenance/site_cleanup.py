@@ -27,8 +27,8 @@ from warrener.fs.threads import raise_if_cancelled
 from warrener.fs.tree_removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
 from warrener.targets.attempt_dir import is_running
 
-RunVerdict = Literal["finished", "expired", "unknown"]
-"""Whether a finished run is kept, is not kept, or is not in the database."""
+RunVerdict = Literal["finished", "expired", "deleted", "unknown"]
+"""Whether a finished run is kept, is not kept, is being deleted with its logs, or is not in the database."""
 
 _RUN_PATTERN = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})(?:-\d{1,9}-\d{1,9})?")
 _ENVIRONMENT_PATTERN, _CODE_PATTERN = re.compile(r"[0-9a-f]{32}"), re.compile(r"[0-9a-f]{64}")
@@ -87,6 +87,7 @@ def _get_owner_path(site: SiteLayout, owner: str) -> Path:
 def survey_site(site: SiteLayout, project: str, owner: str) -> SiteSurvey:
     """Return what a cleanup needs to know about a site."""
     runs = {*_list_run_paths(site, project), *(run for path in _list_environments(site) for run in list_uses(path))}
+    runs |= _group_by_run([site.logs_dir]).keys()
     others = [
         f"{read_regular_file(path, 10_000).decode(errors='replace')} (if that is gone, delete {path})"
         for path in _list(site.owners_dir)
@@ -102,6 +103,9 @@ def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
     for run, paths in _list_run_paths(site, plan.project).items():
         if run in plan.runs and not any(is_running(path) for path in paths if path.parent == site.attempts_dir):
             cleanup.clean_run(run, paths)
+    for run, paths in _group_by_run([site.logs_dir]).items():
+        if plan.runs.get(run) in ("deleted", "unknown"):
+            cleanup.delete("full logs", paths, float("inf"))
     for directory in _list_environments(site):
         cleanup.clean_environment(directory)
     for path in _list(site.code_dir / plan.project, _CODE_PATTERN):
@@ -193,9 +197,13 @@ def _remove(paths: Iterable[Path]) -> bool:
 
 
 def _list_run_paths(site: SiteLayout, project: str) -> dict[RunId, list[Path]]:
-    found: dict[RunId, list[Path]] = {}
     views_dir = site.get_run_dir(UNKNOWN_RUN, project).parent
-    for directory in (views_dir, site.failed_dir, site.attempts_dir, site.outputs_dir, site.work_dir):
+    return _group_by_run([views_dir, site.failed_dir, site.attempts_dir, site.outputs_dir, site.work_dir])
+
+
+def _group_by_run(directories: Iterable[Path]) -> dict[RunId, list[Path]]:
+    found: dict[RunId, list[Path]] = {}
+    for directory in directories:
         for path in _list(directory):
             if match := _RUN_PATTERN.fullmatch(path.name):
                 found.setdefault(RunId(match[1]), []).append(path)

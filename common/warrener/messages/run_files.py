@@ -38,7 +38,7 @@ class CleanupOrder(MessageModel):
     UPLOAD: ClassVar[int] = -3
     """The `task` of a layer that is the manifest of an upload."""
 
-    runs: dict[RunIdText, Literal["finished", "expired", "unknown"]] = Field(max_length=MAX_CLEANED_RUNS)
+    runs: dict[RunIdText, Literal["finished", "expired", "deleted", "unknown"]] = Field(max_length=MAX_CLEANED_RUNS)
     decided_s: UnixTime
     spared_s: UnixTime
     installation: MessageText
@@ -66,6 +66,7 @@ class RunFileRequest(MessageBody):
     - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
     - `survey` lists the runs that have directories at the worker's site or on its job host.
     - `clean` deletes what `cleanup` allows.
+    - `measure` returns as `freed` the size of all stored contents, with the `task` of their layers as their `kind`.
     - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.
     """
 
@@ -74,7 +75,7 @@ class RunFileRequest(MessageBody):
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
-    action: Literal["read", "view", "list", "inputs", "items", "deleted", "survey", "clean", "remember"]
+    action: Literal["read", "view", "list", "inputs", "items", "deleted", "survey", "clean", "measure", "remember"]
     run: RunIdText | None = None
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
@@ -154,7 +155,7 @@ class RunFileResponse(MessageBody):
     answers: list[InputDigests] = Field(default=[], max_length=MAX_QUERIES)
     files: list[ListedFile] = Field(default=[], max_length=PAGE_BYTES // LISTED_FILE_BYTES)
     runs: list[RunIdText] = Field(default=[], max_length=MAX_CLEANED_RUNS)
-    freed: list[FreedSpace] = Field(default=[], max_length=100)
+    freed: list[FreedSpace] = Field(default=[], max_length=1000)
     warnings: list[MessageText] = Field(default=[], max_length=100)
     """Why a cleanup has kept files that may be unused."""
     problems: list[MessageText] = Field(default=[], max_length=100)

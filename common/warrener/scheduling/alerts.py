@@ -103,6 +103,8 @@ class AlertKind(StrEnum):
     STORE_UNAVAILABLE = "store-unavailable"  # Resolved when the database is available again.
     MEMBERSHIP_UNAVAILABLE = "gossip-unavailable"  # Resolved when the Serf agent is available again.
     CLOCK_SKEW = "clock-skew"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
+    # The token of an administrator or a service account expires soon. Resolved when it is replaced or revoked.
+    TOKEN_EXPIRING = "token-expiring"  # noqa: S105
     TEST = "test"  # Raised by `warrener admin alerts test`.
     RUN_ENDED = "run-ended"  # A run with `notify` has succeeded or was cancelled.
     RUN_FAILED = "run-failed"  # A run with `notify` has failed.
@@ -165,6 +167,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.BROKER_UNAVAILABLE: AlertKindInfo(_C, "broker outage", "broker outages", "resolved"),
         AlertKind.STORE_UNAVAILABLE: AlertKindInfo(_C, "database outage", "database outages", "resolved"),
         AlertKind.MEMBERSHIP_UNAVAILABLE: AlertKindInfo(_C, "gossip outage", "gossip outages", "resolved"),
+        AlertKind.TOKEN_EXPIRING: AlertKindInfo(_W, "token expires soon", "tokens expire soon", "replaced"),
         AlertKind.CLOCK_SKEW: AlertKindInfo(_W, "clock error", "clock errors", "corrected"),
         AlertKind.TEST: AlertKindInfo(_I, "test", "tests", "resolved"),
         AlertKind.RUN_ENDED: AlertKindInfo(_I, "run ended", "runs ended", "resolved"),

@@ -8,6 +8,7 @@ if __name__ == "__main__":
     begin_service_imports()
 
 import asyncio
+import hashlib
 import socket
 import sys
 from collections.abc import AsyncIterator
@@ -70,7 +71,7 @@ async def run(
     ):
         log.info("listening", at=settings.listen_url)
         async with (
-            open_store(settings.store_url) as store,
+            open_store(settings.store_url, is_public=True) as store,
             use_or_open_broker(broker, settings.broker_url, name=name) as connection,
             open_site_files(settings, SiteLayout(settings.site, settings.site_dir, settings.run_storage)) as stores,
             aclosing(FileRequestHandler(stores)) as files,
@@ -92,7 +93,7 @@ async def run(
                 is_single_user=settings.is_single_user,
                 relies_on_local_mail=settings.has_memory_broker and settings.mail_servers == (LOCAL_MAIL_SERVER,),
                 files=files,
-                installation=settings.store_url.rpartition("@")[2].partition("?")[0],
+                installation=_name_installation(settings.store_url),
                 read_full_log=read_full_log,
                 examine_jobs=examine_jobs,
                 local_server=local_server,
@@ -147,6 +148,13 @@ def _create_browser_access(
     from warrener_services.gateway.oidc.logins import SingleSignOn
 
     return BrowserAccess(address, sessions, SingleSignOn(gateway, settings))
+
+
+def _name_installation(store_url: str) -> str:
+    """Return a name for the database that workers and users may see."""
+    address = store_url.rpartition("@")[2].partition("?")[0]
+    digest = hashlib.sha256(address.encode()).hexdigest()[:12]
+    return address if address.startswith("sqlite:") else f"postgresql-{digest}"
 
 
 if __name__ == "__main__":

@@ -169,6 +169,12 @@ def create_app(
     )
 
 
+async def _send_with_warning(send: Send, warning: str, message: Any) -> None:
+    if message["type"] == "http.response.start":
+        message = {**message, "headers": [*message["headers"], (b"warrener-warning", warning.encode())]}
+    await send(message)
+
+
 async def _use_local_server(server: LocalServer, app: AsgiApp, scope: Scope, receive: Receive, send: Send) -> None:
     """Count a request as activity, and start the scheduler for it. Python clients do that over the control socket."""
     path, runs = get_route_path(scope), None
@@ -304,6 +310,10 @@ class _FastPathMiddleware:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # A request can inherit the context of an earlier one on the same connection.
         previous = current_access.set(UNRESTRICTED)
+        if (caller := scope.get(CALLER_SCOPE_KEY)) is not None and caller.expiry_warning:
+            send = partial(
+                _send_with_warning, send, f"{caller.expiry_warning}; see `warrener auth tokens create --help`"
+            )
         try:
             await self._dispatch(scope, receive, send)
         finally:

@@ -24,6 +24,7 @@ class ApiCaller:
         selected_project: The project that the client has asked for. The caller may have no role in it.
         default_project: The project that is stored with the user. The caller may have no role in it.
         token_id: The ID of the API token that the client has presented, or with which its session was started.
+        expiry_warning: A text if that token expires soon.
     """
 
     user: str
@@ -35,6 +36,7 @@ class ApiCaller:
     selected_project: str | None = None
     default_project: str | None = None
     token_id: str | None = None
+    expiry_warning: str = field(default="", compare=False)
 
     @property
     def is_built_in(self) -> bool:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -15,7 +16,7 @@ import structlog
 from warrener.api.run_files import CleanupView, FreedSpaceView
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
-from warrener.core.errors import WarrenerError
+from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
@@ -24,6 +25,8 @@ from warrener.core.task_queues import get_job_queue, get_queue_target
 from warrener.core.timezones import MIN_DATETIME
 from warrener.db.base import Transaction
 from warrener.db.queries.file_references import RunSummary
+from warrener.db.rows.retention import DIGEST_CACHE_TTL
+from warrener.db.rows.runs import RunRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.events.journal import EventJournal
 from warrener.files.manifest import NO_TASK
@@ -35,6 +38,7 @@ from warrener.scheduling.wait_state import parse_wait_state
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
+_MAX_MEASURED_OWNERS = 200
 _CLOCK_MARGIN = timedelta(seconds=10)
 _AUTOMATIC_MARGIN = timedelta(days=1)
 _MIN_INTERVAL_S, _MAX_INTERVAL_S = 60.0, 6 * 3600.0
@@ -80,6 +84,7 @@ class _Roots:
         required: The outputs of the runs of `select_kept_runs`, each with one such run.
         uploads: The uploads of the kept runs and of deployments.
         cache_keys: The cache entries whose files are not kept.
+        deleted: The runs that are being deleted.
     """
 
     spared_at: datetime
@@ -89,24 +94,28 @@ class _Roots:
     required: dict[str, RunId] = field(default_factory=dict)
     uploads: set[str] = field(default_factory=set)
     cache_keys: list[str] = field(default_factory=list)
+    deleted: Collection[RunId] = ()
 
     def judge(self, found: Iterable[RunId], known: set[str]) -> dict[RunId, RunVerdict]:
         """Return the verdicts on some runs, of which the database has `known`."""
         verdicts: dict[RunId, RunVerdict] = {}
         for run in found:
             if run in self.runs and not self.runs[run].is_active:
-                verdicts[run] = "finished" if run in self.kept else "expired"
+                verdicts[run] = "finished" if run in self.kept else "deleted" if run in self.deleted else "expired"
             elif run not in known:
                 verdicts[run] = "unknown"
         return verdicts
 
 
-def _load_roots(project: str, now: datetime, keep_since: datetime, tx: Transaction) -> _Roots:
+def _load_roots(
+    project: str, now: datetime, keep_since: datetime, deleted: Collection[RunId], tx: Transaction
+) -> _Roots:
     runs = tx.file_references.list_runs(project)
     essential, dispatched_at = select_kept_runs(runs), tx.file_references.get_oldest_dispatch_time(project)
     spared_at = min(now, dispatched_at or now) - _CLOCK_MARGIN if any(run.is_active for run in runs) else now
     kept = essential | {run.id for run in runs if run.finished_at and run.finished_at > keep_since}
-    roots = _Roots(spared_at, {run.id: run for run in runs}, kept)
+    kept -= {run.id for run in runs if run.id in deleted and not run.is_active}
+    roots = _Roots(spared_at, {run.id: run for run in runs}, kept, deleted=deleted)
     roots.uploads = {run.package for run in runs if run.package and run.id in kept}
     roots.uploads |= tx.file_references.list_deployed_packages(project)
     for run, text, wait_state in tx.file_references.iter_task_files(kept):
@@ -120,7 +129,9 @@ def _load_roots(project: str, now: datetime, keep_since: datetime, tx: Transacti
             roots.required[files.outputs] = run
     for entry in tx.events.results.find(MAX_INT32, project=project):
         files = parse_task_files(entry.files)
-        if entry.used_at > keep_since or entry.holder_run in kept:
+        if entry.run in deleted:
+            roots.cache_keys.append(entry.key)
+        elif entry.used_at > keep_since or entry.holder_run in kept:
             roots.manifests.update((files.outputs, files.inputs))
         elif entry.output is not None and not {files.outputs, files.inputs} - {""} <= roots.manifests:
             roots.cache_keys.append(entry.key)
@@ -130,7 +141,7 @@ def _load_roots(project: str, now: datetime, keep_since: datetime, tx: Transacti
 
 async def clean_project(
     gateway: GatewayContext, project: str, keep_since: datetime, *, is_dry_run: bool = False, force: bool = False,
-    margin: timedelta = timedelta(),
+    margin: timedelta = timedelta(), deleted: Collection[RunId] = (),
 ) -> CleanupView:  # fmt: skip
     """Delete a project's unused files everywhere, and return what they took.
 
@@ -141,6 +152,7 @@ async def clean_project(
         is_dry_run: Whether to measure only.
         force: Whether to delete contents although the manifest of a kept run is missing.
         margin: Contents that are this much older than the attempts in flight are spared too.
+        deleted: Finished runs that keep nothing.
     """
 
     def release(journal: EventJournal) -> _Roots:  # No task gets a cache hit between the decision and the deletion.
@@ -149,7 +161,7 @@ async def clean_project(
         return roots
 
     client, now = SiteFileClient(gateway, project), gateway.clock.now()
-    load = partial(_load_roots, project, now, keep_since)
+    load = partial(_load_roots, project, now, keep_since, deleted)
     roots = await gateway.read(load)
     if roots.cache_keys and not is_dry_run:
         roots = await gateway.write_journal(release)
@@ -157,6 +169,8 @@ async def clean_project(
     sizes = await transact(lambda tx: tx.uploads.delete_unused(project, roots.uploads, now, is_dry_run=is_dry_run))
     freed = {("the database", "uploads"): (len(sizes), sum(sizes))} if sizes else {}
     owners, warnings, errors = sorted({*roots.required.values()}), list[str](), list[str]()
+    if any((roots.runs[run].finished_at or now) > roots.spared_at for run in deleted if run in roots.runs):
+        warnings.append("stored files that are newer than a running task are deleted only by the next cleanup")
     numbers = {run: n for n, run in enumerate(owners)}
 
     async def sweep(task_queue: str, worker: WorkerRow | None) -> RunFileResponse:
@@ -209,6 +223,72 @@ async def clean_project(
         warnings=[*dict.fromkeys(warnings)],
         errors=[*dict.fromkeys(errors)],
     )
+
+
+async def delete_run(gateway: GatewayContext, run: RunRow) -> CleanupView:
+    """Delete a finished run and its child runs, with their logs, cached results, files and code.
+
+    Raises:
+        ConflictError: If the run is a child run, or is still needed by an unfinished one.
+    """
+    runs = await gateway.read(lambda tx: tx.file_references.list_runs(run.project))
+    if run.parent in {other.id for other in runs}:
+        raise ConflictError(f"run {run.id} is a part of the run {run.parent}; delete that one")
+    ids = {run.id}
+    while children := {other.id for other in runs if other.parent in ids} - ids:
+        ids |= children
+    if active := [other.id for other in runs if other.is_active and ids & {other.id, other.continues}]:
+        raise ConflictError(f"run {active[0]} has not finished; wait for it, or use `warrener cancel {active[0]}`")
+    rows = (await gateway.read(lambda tx: tx.runs.load(ids))).values()
+    done = await clean_project(gateway, run.project, MIN_DATETIME, deleted=ids)
+    last_stored_at = max(row.accepted_at for row in (run, *rows))
+    await asyncio.sleep(min(DIGEST_CACHE_TTL, last_stored_at + DIGEST_CACHE_TTL - gateway.clock.now()).total_seconds())
+
+    def delete(tx: Transaction) -> None:
+        if not tx.retention.delete_runs(ids, gateway.clock.now()):
+            raise ConflictError(f"run {run.id} has just been restarted or deleted; see `warrener status {run.id}`")
+        tx.retention.delete_definitions([row.digest for row in rows])
+
+    await gateway.write(delete)
+    packages = {other.package for other in runs if other.id in ids and other.package}
+    if sharing := [other.id for other in runs if other.package in packages and other.id not in ids]:
+        done.warnings.append(f"kept its uploaded files, because other runs use them: {', '.join(sharing[:10])}")
+    return done
+
+
+async def measure_storage(gateway: GatewayContext, project: str) -> tuple[Counter[str], list[str]]:
+    """Return the bytes in a project's stores by the owner of a run that uses them, and what could not be measured.
+
+    Each content counts once for each store that has it. Uploads, and contents that no run uses, have the owner "".
+    """
+
+    def load(tx: Transaction) -> tuple[list[str], list[Layer], int]:
+        owners = tx.file_references.get_owners(project)
+        names = [name for name, _ in Counter(owners.values()).most_common(_MAX_MEASURED_OWNERS)]
+        numbers = {name: n for n, name in enumerate(names)}
+        layers = {
+            Layer(numbers[owners[run]], digest)
+            for run, text, _ in tx.file_references.iter_task_files(owners.keys())
+            for digest in attrgetter("outputs", "inputs")(parse_task_files(text))
+            if digest and owners[run] in numbers
+        }
+        return names, sorted(layers), tx.uploads.get_used_bytes(project)
+
+    names, layers, uploaded_bytes = await gateway.read(load)
+    client, recipients = SiteFileClient(gateway, project), await _list_recipients(gateway, project)
+    sizes, errors = dict[tuple[str, str], int](), [] if recipients else ["no job worker is responding"]
+    for task_queue, worker in recipients:
+        packed = await asyncio.to_thread(client.pack, layers)
+        try:
+            response = await client.request(None, task_queue, only=worker, action="measure", layers=packed)
+        except NoWorkerError:
+            response = RunFileResponse(error="a job worker does not respond")
+        sizes |= {(one.place, one.kind): one.size_bytes for one in response.freed}
+        errors += filter(None, [response.error])
+    totals, by_kind = Counter({"": uploaded_bytes}), {str(n): name for n, name in enumerate(names)}
+    for (_, kind), size_bytes in sizes.items():
+        totals[by_kind.get(kind, "")] += size_bytes
+    return +totals, errors
 
 
 async def _list_recipients(gateway: GatewayContext, project: str) -> list[tuple[str, WorkerRow | None]]:

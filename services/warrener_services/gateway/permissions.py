@@ -91,6 +91,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/stats": VIEW_LIST,
     "GET /api/v1/overview": VIEW_LIST,
     "POST /api/v1/cleanups": MAINTAIN_PROJECT,
+    "GET /api/v1/usage": MAINTAIN_LIST,
+    "POST /api/v1/runs/{run}/delete": ADMIN,
     "POST /api/v1/runs/results": VIEW_OBJECT,
     "GET /api/v1/archived-runs/{run}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}": VIEW_OBJECT,

@@ -438,7 +438,7 @@ class JobExecutor:
 
     async def examine_jobs(self, request: RunFileRequest, env: Mapping[str, str] | None = None) -> RunFileResponse:
         """Answer a request about jobs that do not exist yet. `env` has the variables of their command, if any."""
-        if request.action in ("survey", "clean"):
+        if request.action in ("survey", "clean", "measure"):
             return await collect(request, self._files.stores, self._files.host)
         return await self._files.examine(request, self._inherited_env.select(env))
 

@@ -67,7 +67,7 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 
 if TYPE_CHECKING:
-    from warrener.api.run_files import CleanupView
+    from warrener.api.run_files import CleanupView, UsageReportView
     from warrener.client.requests import WorkflowSource
 
 T = TypeVar("T")
@@ -459,6 +459,20 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         body = {"older_than_s": older_than_s, "dry_run": dry_run, "force": force}
         request = HttpRequest("POST", "/cleanups", {"project": project}, body, timeout_s=6 * LARGE_TIMEOUT_S)
         return await self._send(CleanupView, request)
+
+    async def delete_run(self, run: str) -> CleanupView:
+        """Delete a finished run with its logs and files. Raises `ConflictError` if the run is still needed."""
+        from warrener.api.run_files import CleanupView
+
+        request = HttpRequest("POST", build_path("runs", run, "delete"), timeout_s=6 * LARGE_TIMEOUT_S)
+        return await self._send(CleanupView, request)
+
+    async def get_usage(self, since: datetime) -> UsageReportView:
+        """Return the CPU time of the runs since a time, and the present storage, for each project and owner."""
+        from warrener.api.run_files import UsageReportView
+
+        request = HttpRequest("GET", "/usage", {"since": since.isoformat()}, timeout_s=6 * LARGE_TIMEOUT_S)
+        return await self._send(UsageReportView, request)
 
     async def list_tasks(
         self,

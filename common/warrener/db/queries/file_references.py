@@ -6,12 +6,12 @@ from collections.abc import Collection, Iterator
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import func, select
+from sqlalchemy import JSON, cast, func, select, type_coerce
 
 from warrener.core.ids import RunId
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.run_commands import has_pending_command
-from warrener.db.tables import IS_IN_FLIGHT, deployed, runs, tasks, workflows
+from warrener.db.tables import IS_IN_FLIGHT, deployed, runs, tasks, usage, workflows
 
 
 class RunSummary(NamedTuple):
@@ -57,6 +57,24 @@ class FileReferenceQueries(BaseQueries):
         has_manifests = tasks.c.files.is_not(None) | tasks.c.wait_state.contains('"manifest"')
         query = select(*tasks.c["run", "files", "wait_state"]).where(self._is_in(tasks.c.run, ids), has_manifests)
         yield from ((row.run, row.files, row.wait_state) for row in self._connection.execute(query))
+
+    def get_owners(self, project: str) -> dict[RunId, str]:
+        """Return the owner of each of a project's runs."""
+        return dict(self._connection.execute(select(runs.c.id, runs.c.owner).filter_by(project=project)).tuples().all())
+
+    def sum_usage(self, project: str, since: datetime) -> dict[str, tuple[int, int, float, float]]:
+        """Return each owner's runs since a time, with their jobs, used CPU seconds and reserved core seconds."""
+        fields = (cast if self._dialect == "postgresql" else type_coerce)(usage.c.usage, JSON)
+        cpus, processes = (func.coalesce(fields["requested", name].as_float(), 1) for name in ("cpus", "tasks"))
+        query = select(
+            runs.c.owner,
+            func.count(runs.c.id.distinct()),
+            func.count(usage.c.usage),
+            func.coalesce(func.sum(fields["cpu_s"].as_float()), 0),
+            func.coalesce(func.sum(fields["run_s"].as_float() * cpus * processes), 0),
+        ).outerjoin_from(runs, usage, usage.c.run == runs.c.id)
+        query = query.where(runs.c.project == project, runs.c.accepted_at >= since).group_by(runs.c.owner)
+        return {row[0]: (row[1], row[2], row[3], row[4]) for row in self._connection.execute(query)}
 
     def list_deployed_packages(self, project: str) -> set[str]:
         """Return the uploads of all versions of a project's deployments."""

@@ -132,6 +132,20 @@ class RunRetentionQueries(BaseQueries):
                 found, bound = build_in_condition(table, self._dialect, (*table.primary_key.columns.keys(),))
                 self._connection.execute(delete(table).where(found), bound.bind(keys))
 
+    def delete_runs(self, ids: Collection[RunId], now: datetime) -> bool:
+        """Delete finished runs, and the alerts that quote them. Return False instead if one has been restarted."""
+        if self._lock_finished_runs(ids, now) != set(ids):
+            return False
+        self._update_occurrences(ids)
+        self._save_outcomes(ids)
+        for table in _RUN_CHILD_TABLES:
+            self._delete(table, self._is_in(table.c.run, ids))
+        for run in ids:
+            self._delete(alerts, alerts.c.subject.contains(run))
+            self._delete(notifications, notifications.c.content.contains(run), notifications.c.ended_at.is_not(None))
+        self._delete(runs, self._is_in(runs.c.id, ids))
+        return True
+
     def _update_occurrences(self, run_ids: Collection[RunId]) -> None:
         """Copy the final states of runs that are about to be deleted into their schedules' history.
 

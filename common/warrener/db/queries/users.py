@@ -68,6 +68,12 @@ class ApiTokenQueries(BaseQueries):
         query = select(api_tokens).where(api_tokens.c.user == user)
         return self._fetch_all(ApiTokenRow, query.order_by(api_tokens.c.created_at, api_tokens.c.id))
 
+    def list_essential(self) -> list[ApiTokenRow]:
+        """Return the last token to expire of each name, for all enabled administrators and service accounts."""
+        owners = select(users.c.name).where(users.c.is_admin | users.c.is_service_account, ~users.c.is_disabled)
+        query = select(api_tokens).where(api_tokens.c.user.in_(owners)).order_by(api_tokens.c.expires_at)
+        return [*{(row.user, row.name): row for row in self._fetch_all(ApiTokenRow, query)}.values()]
+
     def delete(self, token_id: str) -> None:
         """Revoke a token, if it exists."""
         self._delete(api_tokens, api_tokens.c.id == token_id)

@@ -18,7 +18,7 @@ from warrener.core.pools import get_worker_pool
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.pools import PoolQueries
 from warrener.db.rows.workers import MAX_CACHED_WORKERS, WORKER_RETENTION, WorkerCrashRow, WorkerRow
-from warrener.db.tables import quarantines, tasks, worker_crashes, workers
+from warrener.db.tables import IS_IN_FLIGHT, quarantines, tasks, worker_crashes, workers
 from warrener.messages.heartbeats import HostAttributes
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
@@ -56,6 +56,17 @@ class WorkerQueries(BaseQueries):
         """Return those workers of `list_recent` whose pool serves a project. No others may be asked about its work."""
         pools = PoolQueries(self._connection).load().list_serving(project)
         return [worker for worker in self.list_recent(now) if worker.pool in pools]
+
+    def list_affected_runs(self, name: str) -> Sequence[Row[tuple[str, str, str]]]:
+        """Return the ID, project and workflow of the runs with tasks in flight on a worker, a host or a Serf member."""
+        is_there = (
+            (workers.c.member == name)
+            | (workers.c.host == name)
+            | workers.c.host.startswith(f"{name}@", autoescape=True)
+        )
+        is_held = (tasks.c.worker == name) | tasks.c.worker.in_(select(workers.c.name).where(is_there))
+        query = select(*tasks.c["run", "project", "workflow"]).where(IS_IN_FLIGHT, is_held)
+        return self._connection.execute(query.distinct().order_by(tasks.c.run)).all()
 
     def save(self, rows: Sequence[WorkerRow]) -> None:
         """Store these workers, replacing any earlier rows with the same names."""

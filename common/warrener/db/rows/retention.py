@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from warrener.core.ids import RunId
+
+DIGEST_CACHE_TTL = timedelta(seconds=10)
+"""How long a scheduler assumes that a definition which it has stored still exists."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +65,12 @@ class ApiTokenRow:
     limited_to: str | None
     created_at: datetime
     expires_at: datetime
+
+    def get_expiry_warning(self, now: datetime) -> str:
+        """Return a warning during the token's last week, or the last quarter of a shorter life, or else nothing."""
+        if self.expires_at - now > min(timedelta(days=7), (self.expires_at - self.created_at) / 4):
+            return ""
+        return f"the token {self.id} expires at {self.expires_at:%Y-%m-%d %H:%M} UTC"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,12 @@
-"""`warrener clean`: delete the files of old runs."""
+"""`warrener clean`, `runs delete` and `admin usage`: see what runs take, and free it."""
 
 from __future__ import annotations
 
 import sys
+from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from itertools import groupby
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -12,7 +14,14 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.sizes import format_size
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import format_one_line, print_json, print_line, print_stderr, print_table
-from warrener_services.cli.options import JsonOption, ProjectOption, open_client, parse_duration_option
+from warrener_services.cli.options import (
+    JsonOption,
+    ProjectOption,
+    RunArgument,
+    open_client,
+    parse_duration_option,
+    parse_past_time,
+)
 
 if TYPE_CHECKING:
     from warrener.api.run_files import CleanupView
@@ -53,6 +62,69 @@ def clean(
             _print_result(done := request(dry_run=False), "Deleted", has_table=False)
     if done.errors:
         raise typer.Exit(1)
+
+
+@command("""
+[bold]Examples[/bold]
+  warrener runs delete 0svw9d2t --yes
+
+Its child runs go too. Published results, backups, and files that other runs use are kept.
+""")
+def delete(
+    run: RunArgument,
+    *,
+    as_json: JsonOption = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Delete a finished run with its logs, files and code."""
+    if not yes and (as_json or not sys.stdin.isatty()):
+        raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete")
+    with open_client() as client:
+        found = client.get_status(run, max_tasks=0)
+        if not yes:
+            typer.confirm(f"Delete run {found.id} of {found.workflow} permanently?", abort=True)
+        done = client.delete_run(found.id)
+    if as_json:
+        print_json(done)
+    else:
+        print_line(f"Deleted run {found.id} and {format_size(sum(item.size_bytes for item in done.items))} of files.")
+        for problem in (*done.warnings, *(f"{error}; run `warrener clean` later" for error in done.errors)):
+            print_stderr(f"warrener: {problem}")
+    if done.errors:
+        raise typer.Exit(1)
+
+
+@command("""
+[bold]Examples[/bold]
+  warrener admin usage
+  warrener --project genomics admin usage --since 7d
+
+CPU HOURS is what the jobs have computed, and CORE HOURS is what they have reserved. STORED covers runs of any age.
+""")
+def usage(
+    *,
+    since: Annotated[str, typer.Option(metavar="TIME", help="Count the runs that were submitted since then.")] = "30d",
+    as_json: JsonOption = False,
+) -> None:
+    """Show the CPU time and storage of each project and user."""
+    with open_client() as client:
+        report = client.get_usage(parse_past_time("--since", since) or datetime.now(UTC))
+    if as_json:
+        print_json(report)
+        return
+    rows = []
+    for project, group in groupby(report.rows, lambda row: row.project):
+        lines = [
+            (it.owner or "(shared)", it.runs, it.jobs, it.cpu_s, it.reserved_cpu_s, it.stored_bytes) for it in group
+        ]
+        total: Any = ("(total)", *map(sum, [*zip(*lines, strict=True)][1:]))
+        for owner, runs, jobs, cpu_s, core_s, size_bytes in (*lines, total):
+            hours = f"{cpu_s / 3600:,.2f}", f"{core_s / 3600:,.2f}"
+            rows.append((project, format_one_line(owner), f"{runs:,}", f"{jobs:,}", *hours, format_size(size_bytes)))
+    headings = ("PROJECT", "USER", "RUNS", "JOBS", "CPU HOURS", "CORE HOURS", "STORED")
+    print_table(headings, rows, right=headings[2:])
+    for problem in report.errors:
+        print_stderr(f"warrener: {problem}")
 
 
 def _print_result(done: CleanupView, verb: str, *, has_table: bool = True) -> bool:

@@ -43,11 +43,11 @@ def load_caller(tx: Transaction, user_name: str, token_id: str | None, now: date
         return BUILT_IN_ADMIN
     if (user := tx.users.get(user_name)) is None or user.is_disabled:
         return None
-    project = None
+    project, warning = None, ""
     if token_id is not None:
         if (token := tx.tokens.get(token_id)) is None or token.expires_at <= now:
             return None
-        project = token.limited_to
+        project, warning = token.limited_to, token.get_expiry_warning(now)
     roles = tx.projects.get_roles(user, now)
     if project is not None:
         role = Role.MAINTAINER if user.is_admin else roles.get(project)
@@ -61,6 +61,7 @@ def load_caller(tx: Transaction, user_name: str, token_id: str | None, now: date
         limited_to=project,
         default_project=user.default_project if project is None else None,
         token_id=token_id,
+        expiry_warning=warning,
     )
 
 

@@ -42,7 +42,7 @@ ROUTE_MODULES = {
     "datasets": r"announcements|retractions|checks|dataset",
     "events": r"sources|signals|hooks|callbacks",
     "users": r"me$|me/|users|tokens|projects",
-    "cleanups": r"cleanups",
+    "cleanups": r"cleanups|usage|runs/[^/]+/delete",
     "cache": r"cache",
     "subscriptions": r"subscriptions",
     "login": r"login$",

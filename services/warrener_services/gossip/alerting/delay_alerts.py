@@ -1,4 +1,4 @@
-"""Poll the database for delays: missed deadlines, deadlines at risk, stuck runs and large backlogs.
+"""Poll the database for delays: missed deadlines, deadlines at risk, stuck runs, backlogs and expiring tokens.
 
 A run that will probably miss a deadline gets one alert, which names the path of tasks that makes it late.
 """
@@ -138,6 +138,17 @@ def _build_prediction_alert(run: RunRow, path: Sequence[RemainingTaskEstimate], 
     )
 
 
+def _check_tokens(tx: Transaction, now: datetime) -> Iterator[Alert]:
+    kind = AlertKind.TOKEN_EXPIRING
+    expiring = {f"{row.user} {row.id}": row for row in tx.tokens.list_essential() if row.get_expiry_warning(now)}
+    raised = {row.alert.subject for row in tx.alerts.list_unresolved(kind, _PAGE_SIZE, 0)}
+    yield from (Alert(kind, name, "It was replaced or revoked.", resolved=True) for name in raised - expiring.keys())
+    for name, row in expiring.items():
+        if name not in raised:
+            command = f"warrener auth tokens create {quote(row.name)} --user {quote(row.user)}"
+            yield Alert(kind, name, f"{row.user}: {row.get_expiry_warning(now)}.", suggested_command=command)
+
+
 def _format_duration(length: timedelta) -> str:
     return format_duration(round(length.total_seconds()))
 
@@ -184,6 +195,7 @@ class RunDelayMonitor:
             self._stuck_checked_at = now
             stuck_since = now - self._thresholds().stuck
             found += await self._find_newly_stuck(stuck_since, now) + await self._find_recovered_runs(stuck_since)
+            found += await self._store.read(lambda tx: [*_check_tokens(tx, now)])
         return [(alert, now) for alert in found]
 
     async def _check_deadlines(self, now: datetime) -> list[Alert]:

@@ -38,6 +38,7 @@ class RunReport:
     """What a notification says about the run that an alert concerns. All text is sanitized.
 
     `url` is the address of the task's or the run's page. It is empty if the web UI has no lasting address.
+    A report on a host or a worker has only the number of runs that had tasks there, and the first of them.
     """
 
     run: str
@@ -48,6 +49,8 @@ class RunReport:
     excerpt: str = ""
     params: dict[str, str] = field(default_factory=dict)
     url: str = ""
+    affected: list[RunReport] = field(default_factory=list)
+    affected_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -144,6 +144,12 @@ def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[t
         ("Owner", alert.owner),
         ("Raised again", f"{row.repeats} times" if row.repeats else ""),
         ("Probable cause", "" if row.resolved_at else alert.cause),
+        *(
+            pair
+            for it in report.affected
+            for pair in (("Affected run", f"{it.run} of {it.workflow}"), (_LINK_DETAIL, it.url))
+        ),
+        ("More runs", f"{more:,}" if (more := report.affected_count - len(report.affected)) else ""),
         (_LINK_DETAIL, report.url),
         ("Open the page", f"warrener ui {report.run}" if report.run and not report.url else ""),
         ("Investigate", alert.suggested_command),

@@ -34,6 +34,8 @@ from warrener_services.gossip.alerting.grouping import IncidentChange, RunReport
 
 log = structlog.get_logger(__name__)
 
+_MAX_AFFECTED_RUNS = 20
+_WORKER_KINDS = (AlertKind.MEMBER_FAILED, AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE)
 _DEADLINE_KINDS = (AlertKind.DEADLINE_MISSED, AlertKind.DEADLINE_AT_RISK)
 _FAILURE_KINDS = (AlertKind.TASK_FAILED, AlertKind.START_TIMEOUT, AlertKind.TASK_POISON)
 _RUN_KINDS = (*_DEADLINE_KINDS, *_FAILURE_KINDS, AlertKind.RUN_STUCK, AlertKind.WAIT_STUCK)
@@ -61,7 +63,8 @@ def add_run_reports(
     for change, run_id in zip(changes, ids, strict=True):
         alert, run = change.row.alert, None if run_id is None else runs.get(run_id)
         if run is None:
-            reported.append(change)
+            is_outage = alert.kind in _WORKER_KINDS and not change.resolved
+            reported.append(replace(change, report=_find_affected(tx, alert, ui_url)) if is_outage else change)
             continue
         if alert.kind in OWNER_ALERT_KINDS and _was_interrupted(tx, run, change.row):
             continue
@@ -71,6 +74,15 @@ def add_run_reports(
         if alert.kind in OWNER_ALERT_KINDS or (alert.kind in _DEADLINE_KINDS and run.notify_late):
             recipients[alert] = _list_recipients(tx, run, is_trusted=is_trusted)
     return reported, recipients
+
+
+def _find_affected(tx: Transaction, alert: Alert, ui_url: str) -> RunReport:
+    found = tx.workers.list_affected_runs(alert.subject)
+    affected = [
+        RunReport(run, f"{project}/{workflow}", None, url=ui_url and ui_url + build_run_path(run))
+        for run, project, workflow in found[:_MAX_AFFECTED_RUNS]
+    ]
+    return RunReport("", "", None, affected=affected, affected_count=len(found))
 
 
 def _get_run_id(alert: Alert) -> RunId | None:

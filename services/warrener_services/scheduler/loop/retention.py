@@ -24,10 +24,9 @@ from warrener.core.clock import Clock
 from warrener.core.durations import MAX_DURATION
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.configuration import get_setting_values
-from warrener.db.rows.retention import ArchiveRow
+from warrener.db.rows.retention import DIGEST_CACHE_TTL, ArchiveRow
 from warrener.db.rows.schedules import COMPACT_AFTER
 from warrener.maintenance.archive import ArchiveWriter
-from warrener_services.scheduler.state.runs import DIGEST_CACHE_TTL
 
 log = structlog.get_logger(__name__)
 

@@ -18,6 +18,7 @@ from warrener.core.site_location import SiteLocation
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.map_tasks import MapItemChunkRow
+from warrener.db.rows.retention import DIGEST_CACHE_TTL
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
@@ -34,10 +35,6 @@ MAX_CACHED_RUNS = 2_000
 
 MAX_CACHED_DIGESTS = 10_000
 """The maximum number of definitions that the scheduler remembers as already stored."""
-
-
-DIGEST_CACHE_TTL = timedelta(minutes=1)
-"""How long the scheduler remembers that a definition is stored. Definitions without runs are eventually deleted."""
 _RECHECK_INTERVAL = timedelta(seconds=1)
 
 
