@@ -43,7 +43,7 @@ PATH_SETTINGS = frozenset(
     }
 )  # fmt: skip
 """The settings whose value is a path. In a file, a relative path starts at the file's directory."""
-_SECRET_SETTINGS = ("token", "broker", "broker_login", "store", "store_login", "webhook", "oidc_client_secret")
+SECRET_SETTINGS = ("token", "broker", "broker_login", "store", "store_login", "webhook", "oidc_client_secret")
 """The settings that a file may also give as `NAME_file`, the path of a file that contains the value."""
 _CREDENTIALS_BY_ADDRESS = {
     "gateway": ("token",),
@@ -79,7 +79,7 @@ class ConfiguredValue:
     @property
     def setting(self) -> str:
         name = self.key.removesuffix(_FILE_KEY_SUFFIX)
-        return name if name in _SECRET_SETTINGS else self.key
+        return name if name in SECRET_SETTINGS else self.key
 
     @property
     def variable(self) -> str:
@@ -157,7 +157,7 @@ class Configuration:
             raise InvalidSettingsError(message) from error
 
     def _reject_unknown_keys(self, settings_class: type[Settings]) -> None:
-        known = {*settings_class.model_fields, *(name + _FILE_KEY_SUFFIX for name in _SECRET_SETTINGS)}
+        known = {*settings_class.model_fields, *(name + _FILE_KEY_SUFFIX for name in SECRET_SETTINGS)}
         if any(value.key not in known for value in self.entries):  # Scan the installed packages only if necessary.
             from warrener.config.settings import PLUGIN_SETTINGS
 
@@ -302,9 +302,11 @@ def _parse_file(file: Path) -> tuple[list[ConfiguredValue], list[str]]:
         for key, value in table.items():
             line_number = get_line("profiles", profile, key) if profile else get_line(key)
             try:
-                if key + _FILE_KEY_SUFFIX in table and key in _SECRET_SETTINGS:
+                if key + _FILE_KEY_SUFFIX in table and key in SECRET_SETTINGS:
                     raise ValueError(f"{key}{_FILE_KEY_SUFFIX} is also set; use only one of the two")  # noqa: TRY301
-                entries.append(ConfiguredValue(key, _format_value(key, value, file.parent), file, line_number, profile))
+                entries.append(
+                    ConfiguredValue(key, format_setting_value(key, value, file.parent), file, line_number, profile)
+                )
             except (ValueError, RuntimeError) as error:  # `expanduser` raises `RuntimeError`.
                 raise InvalidSettingsError(f"{file}:{line_number}: {key}: {error}") from None
     return entries, list(profiles)
@@ -323,7 +325,7 @@ def _locate_keys(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
             yield from ((path[:end], number) for end in range(1, len(path) + 1))
 
 
-def _format_value(key: str, value: object, base: Path) -> str:
+def format_setting_value(key: str, value: object, base: Path) -> str:
     """Convert a TOML value to the text of an environment variable, and make the paths in it absolute."""
     if key in ("target_config", "overrides") and isinstance(value, dict):
         return json.dumps(value, default=str)
