@@ -202,10 +202,13 @@ def overlay(layers: Iterable[Iterable[Entry]]) -> Manifest:
         if entry.kind == "removed":
             removed.append(entry)
             continue
+        # What a replaced file was hiding must stay hidden when the result is applied to earlier entries.
+        if old and old.kind != "directory" == entry.kind:
+            removed.append(Entry(entry.path, "removed"))
         entries[child := entry.path] = _replace_file(old, entry)
         for parent in iter_parents(entry.path):
             if parent in entries and entries[parent].kind != "directory":
-                del entries[parent]
+                removed.append(Entry(entries.pop(parent).path, "removed"))
             children.setdefault(parent, set()).add(child)
             child = parent
     return Manifest([*removed, *entries.values()])

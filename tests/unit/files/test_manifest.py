@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from warrener.files.manifest import Entry, FileView, InvalidManifestError, Manifest, iter_parents, overlay
@@ -56,6 +56,7 @@ def apply(manifest: Manifest, directory: Path) -> None:
 
 
 @given(st.lists(manifests(), max_size=5), PATTERNS, st.integers(0, 5))
+@example([Manifest([Entry(path, "file")]) for path in ("a/a", "a", "a/b")], "a", 1)
 def test_view_selects_what_a_glob_finds_in_a_real_directory(layers: list[Manifest], pattern: str, split: int) -> None:
     with tempfile.TemporaryDirectory() as name:
         for layer in layers:
