@@ -127,7 +127,9 @@ async def test_job_that_fits_no_pilot_is_an_ordinary_job(cluster: Cluster) -> No
     cases: list[Any] = [{"resources": JobResources(**request)} for request in requests]
     cases += [{"timeout_s": 600}, {"options": {"nice": "1"}}, {"options": {"partition": "main"}, "timeout_s": 500}]
     ends = [await cluster.finish(job) for job in [await cluster.start("true", **fields) for fields in cases]]
-    assert [(end.exit_code, end.pilot is None) for end in ends] == [(0, True)] * 6 + [(0, False)]
+    assert [(end.exit_code, not end.pilot, bool(end.warning)) for end in ends] == [(0, True, True)] * 6 + [
+        (0, False, False)
+    ]
 
 
 async def test_job_waits_for_a_pilot_with_enough_time_left(cluster: Cluster) -> None:

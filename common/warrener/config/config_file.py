@@ -333,7 +333,10 @@ def format_setting_value(key: str, value: object, base: Path) -> str:
         value = [f"{name}={item}" for name, item in value.items()]
     items = value if isinstance(value, list) else [value]
     if not all(isinstance(item, (str, int, float)) for item in items):
-        raise ValueError("expected a string, a number, a boolean or a list; the only sections are [profiles.NAME]")
+        tables = "the only tables are pilots, overrides and target_config"
+        raise ValueError(
+            f"expected a string, a number, a boolean or a list; the only sections are [profiles.NAME], and {tables}"
+        )
     texts = [str(item).lower() if isinstance(item, bool) else str(item) for item in items]
     if any("\0" in text for text in texts):
         raise ValueError("a value must not contain a NUL character")

@@ -26,6 +26,8 @@ def _parse_count(text: str) -> int:
 
 
 def _parse_seconds(text: str) -> float:
+    if text.isdecimal():
+        raise ValueError(f"add a unit, as in {text[:40]}m")  # Slurm would mean minutes, and Warrener seconds.
     return parse_duration(text).total_seconds()
 
 

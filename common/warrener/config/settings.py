@@ -137,7 +137,8 @@ class WorkerSettings(CommonSettings):
     max_suspension: PositiveDuration = timedelta(hours=12)
     """How long a job on this host stays suspended while no scheduler extends its lease, before it is killed.
 
-    A suspended job keeps its memory and its locks. On a single user's server, the default is one minute.
+    With a longer time, jobs survive longer outages, but abandoned ones keep their memory and locks for longer.
+    On a single user's server, the default is one minute.
     """
     orphan_after: PositiveDuration | Literal["never"] = timedelta(days=7)
     """How long jobs on another host or in a batch system keep running while no worker monitors them.

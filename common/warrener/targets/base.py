@@ -335,6 +335,8 @@ class JobFinished:
     """`job_id`, `node` and `pilot` are as in `JobActive`. A short job may finish before any poll has seen it."""
     node: str = ""
     pilot: PilotUsage | None = None
+    warning: str = ""
+    """What the user should know about how the target has run the job."""
 
 
 class JobLost(NamedTuple):

@@ -594,10 +594,14 @@ class JobRunner:
             self._close()
             if self._is_batch_job and self._stop_reason is None:
                 self._detect_termination()
-            if self._pilot_usage and self._stop_reason == "" and self._get_exit_code() and self._usage.blame_peak():
-                self._stop_reason = self._error = None  # Repeating this job would only disturb the next pilot.
+            self._blame_pilot_end()
             self._part_results.append(f'["{part}", {self._get_exit_code()}, {self._format_error_json()}]')
         return self._get_exit_code()
+
+    def _blame_pilot_end(self) -> None:
+        """Fail a job whose memory has ended its pilot. Repeating it would only disturb the next one."""
+        if self._pilot_usage and self._stop_reason == "" and self._get_exit_code() and self._usage.blame_peak():
+            self._stop_reason = self._error = None
 
     def _format_error_json(self) -> str:
         return _quote_json(self._stop_reason or self._error)

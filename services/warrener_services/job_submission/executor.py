@@ -328,6 +328,7 @@ class JobExecutor:
             return _resolve_output(assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
 
         progress.stop_timeout()
+        assignment.warning = ended.warning if isinstance(ended, JobFinished) else ""
         try:
             finishing = self._finish(handle, log_follower, progress, read_result)
             output, used = await _shield_from_stop(assignment, finishing)
@@ -360,7 +361,7 @@ class JobExecutor:
             assignment.progress = last_progress or AttemptProgressSample(None, "", 0.0)
         for warning in warnings:
             assignment.log("stderr", f"warning: {warning}\n")
-        assignment.warning = "; ".join(filter(None, [spec.notice, *warnings]))
+        assignment.warning = "; ".join(filter(None, [assignment.warning, spec.notice, *warnings]))
 
     async def _examine_failure(
         self, assignment: AssignedAttempt, job: Job, error: TaskFailedError, errors: str, redactor: SecretRedactor

@@ -52,5 +52,6 @@ async def inject_outages(campaign: Campaign) -> None:
         await asyncio.sleep(_SHORT_OUTAGE_S if campaign.options.short else 60 * campaign.options.minutes)
         await asyncio.to_thread(start)
         gate.touch()
-        campaign.record_metric(f"{name}: jobs finished, s", await campaign.time_until(have_finished, within_s=120))
+        took_s = await campaign.time_until(have_finished, within_s=120)
+        campaign.record_metric(f"{name}: jobs finished, s", took_s, target=name)
         campaign.end_trial("stop", name, trial)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import re
 import secrets
 import sys
 import time
@@ -44,6 +45,9 @@ MAX_FAILED_STARTS = 3
 _GRACE_S = 60.0
 """How long a terminated pilot's runners have to stop their jobs. The batch system usually allows less."""
 _MAX_QUOTED_BYTES = 600
+_ADVICE = "Check the batch options and the setting `pilots` (cpus, memory, gpus, time), or use `--pilots 0`"
+_JOB_ADVICE_PATTERN = re.compile(r"\. To fix this, .*")
+"""The batch system's advice names the fields of a task, which a pilot does not have."""
 _MAX_NUMBER = 10**9
 
 
@@ -102,8 +106,8 @@ class PilotPool:
     def get_error(self) -> str:
         """Return why the waiting attempts cannot run, or an empty string if a pilot may still start them."""
         is_hopeless = self._failed_starts >= MAX_FAILED_STARTS and time.monotonic() < self._paused_until_s
-        advice = "Check the batch options and the setting `pilots` (cpus, memory, gpus, time), or use `--pilots 0`"
-        return f"no pilot can run: {self._problem.rstrip('.')}. {advice}" if is_hopeless and not self.pilots else ""
+        problem = _JOB_ADVICE_PATTERN.sub("", self._problem).rstrip(".")
+        return f"no pilot can run: {problem}. {_ADVICE}" if is_hopeless and not self.pilots else ""
 
     def describe_wait(self) -> str:
         """Return what an attempt in the queue is waiting for."""
@@ -111,7 +115,8 @@ class PilotPool:
         running = sum(state.phase == "running" for state in states)
         parts = [f"{running} of at most {self._config.max_count} running"] if running else []
         if state := next((state for state in states if state.phase != "running"), None):
-            parts.append(f"pilot {state.job_id}: {state.reason}" if state.job_id else state.reason)
+            reason = _JOB_ADVICE_PATTERN.sub(f". {_ADVICE}", state.reason)
+            parts.append(f"pilot {state.job_id}: {reason}" if state.job_id else reason)
         elif self._problem:
             parts.append(f"no more could start: {self._problem}")
         return "; ".join(["waiting for room in a pilot" if running else "waiting for a pilot", *parts])

@@ -136,7 +136,7 @@ class PilotTarget(BatchTarget):
         self._events = AttemptStartEndMarkerWatcher(self._attempts)
         self._reported: Mapping[AttemptRef, JobStatus] = {}
         self._setup_lock, self._read_lock = asyncio.Lock(), asyncio.Lock()
-        self._is_recovered = False
+        self._is_recovered, self._recovery_lock = False, asyncio.Lock()
         self._changed_s, self._is_in_use, self._id = time.monotonic(), False, os.urandom(8).hex()
         self._needed_s: dict[PilotPool, float] = {}
         self._manager: asyncio.Task[None] | None = None
@@ -173,9 +173,12 @@ class PilotTarget(BatchTarget):
             f"needs more than {size.cpus} cores": need.cpus > size.cpus,
             f"needs more than {format_binary_size(size.memory_bytes)}": need.memory_bytes > size.memory_bytes,
             f"needs more than {size.gpus} GPUs": need.gpus > size.gpus,
-            "needs more time": need.time_s > (1 - _TIME_MARGIN) * size.time_s or ref.task in self._long_tasks,
+            "needs more time than a pilot has": need.time_s > (1 - _TIME_MARGIN) * size.time_s
+            or ref.task in self._long_tasks,
             "requests nodes, tasks or disk space": max(nodes or 1, tasks or 1) > 1 or disk_bytes,
-            "has its own `target_options`": not self._system.has_default_options(job),
+            "has `target_options` that are not among the run's --batch-options": not self._system.has_default_options(
+                job
+            ),
             "has a `checkpoint`": job.checkpoint,
         }
         return next((reason for reason, applies in reasons.items() if applies), "")
@@ -210,9 +213,7 @@ class PilotTarget(BatchTarget):
             refs = [job.ref for job in disk.iter_attempts(self._attempts)]
             return [(ref, PilotRequest.read(self.get_attempt_dir(ref) / "request")) for ref in refs]
 
-        if self._is_recovered:
-            return
-        async with self._setup_lock:
+        async with self._recovery_lock:
             await self._starter.recover()
             for ref, request in () if self._is_recovered else await asyncio.to_thread(load):
                 if request is None or self._starter.get_members(ref):
@@ -252,6 +253,10 @@ class PilotTarget(BatchTarget):
             states[ref] = state
             if isinstance(state, JobActive) and state.phase == "queued" and ref in self._misfits:
                 states[ref] = state._replace(reason=f"{state.reason}; it fits no pilot, as it {self._misfits[ref]}")
+            elif isinstance(state, JobFinished) and ref in self._misfits:
+                states[ref] = replace(
+                    state, warning=f"it ran as its own job, not in a pilot, as it {self._misfits[ref]}"
+                )
         return states
 
     async def _read_changes(self) -> None:
