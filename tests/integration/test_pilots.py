@@ -200,3 +200,12 @@ async def test_ordinary_job_that_polling_kills_for_its_memory_has_the_cause_oom(
     worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env))
     failed = await worker.expect_failure(worker.make_assignment(script, resources={"memory": "64Mi"}))
     assert failed.cause == "oom", (failed, worker.output)
+
+
+async def test_task_whose_pilot_is_killed_for_its_memory_is_repeated_as_an_ordinary_job(cluster: Cluster) -> None:
+    cluster.restart(cpus=1, memory_bytes=2**28)
+    # Unlike the runner, Slurm counts shared pages once for each process.
+    job = await cluster.start("""perl -e '$a = "x" x 5e7; fork; fork; fork; sleep 99'""")
+    assert (await cluster.finish(job)).can_requeue
+    again = await start_job(cluster.target, Job(["true"], cluster.directory), job.ref._replace(attempt=9))
+    assert (await cluster.finish(again)).pilot is None

@@ -17,7 +17,7 @@ import pytest
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
-from warrener.targets.base import Job, JobResources
+from warrener.targets.base import Job, JobResources, PilotConfig
 from warrener_plugins.testing.targets import REF, start_job, wait_for_end
 
 TIMEOUTS = FAST_TIMEOUTS._replace(report_wait_s=60)
@@ -73,3 +73,11 @@ async def test_measured_memory_is_that_of_all_processes_and_steps(slurm, tmp_pat
     argv = ["sh", "-c", 'sh -c "$0" a & srun sh -c "$0" b; wait', holds]
     job = await start_job(target, Job(argv, tmp_path, resources=JobResources(memory_bytes=400 * 2**20)), REF)
     assert (await wait_for_end(target, job)).usage.memory_bytes >= 100 * 2**20
+
+
+async def test_job_that_fills_its_pilot_below_its_own_limit_is_repeated_as_an_ordinary_job(slurm, tmp_path) -> None:
+    target = make_batch_target(tmp_path, slurm.env, TIMEOUTS, pilots=PilotConfig(1, cpus=1, memory_bytes=2**27))
+    job = Job(["sh", "-c", GROWS], tmp_path, resources=JobResources(memory_bytes=2**27))
+    first, second = [await wait_for_end(target, await start_job(target, job, REF._replace(attempt=n))) for n in (1, 2)]
+    await target.close()
+    assert (first.reason, second.out_of_memory, second.pilot) == ("its pilot ran out of memory", True, None)

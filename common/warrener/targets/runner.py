@@ -121,6 +121,7 @@ ERRNO_MESSAGES = {
     ),
 }
 EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than its worker; the command was stopped"
+PILOT_MEMORY_MESSAGE = "its pilot ran out of memory"
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
 
 
@@ -223,7 +224,7 @@ class ResourceUsageMonitor:
         self._outer_groups = [job] if is_in_step else []
 
     def include_container(self) -> None:
-        """Also measure the cgroup of the container in which this process runs."""
+        """Also measure the cgroup of the container or the pilot in which this process runs."""
         roots = (system.find_memory_cgroup(os.getpid()), "/sys/fs/cgroup/memory", "/sys/fs/cgroup")
         self._outer_groups = [root for root in roots if root and os.access(f"{root}/memory.stat", os.R_OK)][:1]
 
@@ -529,7 +530,8 @@ class JobRunner:
         """Run the attempt in a batch job that other attempts share."""
         self._enter_batch_job()
         self._preemption, self._pilot_usage = preemption, ResourceUsageMonitor({})
-        self._pilot_usage.include_batch_job()
+        if "/step_batch" in system.find_memory_cgroup(os.getpid()):
+            self._pilot_usage.include_container()  # With cgroup v1, the job's cgroup does not count the kills in it.
         self._earlier_oom_kills = self._pilot_usage.count_oom_kills()
         self.run()
 
@@ -569,10 +571,10 @@ class JobRunner:
         until = (time.monotonic() if pilot else self._continued) + TERMINATION_WAIT_S
         while signal.SIGTERM not in RECEIVED_SIGNALS and time.monotonic() < until:
             time.sleep(MIN_SAMPLE_INTERVAL_S)
-        if (
-            signal.SIGTERM in RECEIVED_SIGNALS
-            or (pilot and pilot.count_oom_kills() > self._earlier_oom_kills)
-            or ((pilot or self._get_exit_code() == 0) and self._preemption and self._preemption.is_preempted())
+        if pilot and pilot.count_oom_kills() > self._earlier_oom_kills:
+            self._stop_reason, self._error = "", PILOT_MEMORY_MESSAGE
+        elif signal.SIGTERM in RECEIVED_SIGNALS or (
+            (pilot or self._get_exit_code() == 0) and self._preemption and self._preemption.is_preempted()
         ):
             self._stop_reason, self._error = "", EXTERNAL_STOP_MESSAGE
 

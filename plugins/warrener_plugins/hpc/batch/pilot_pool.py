@@ -15,12 +15,12 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import AttemptRef, RunId
+from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.targets.base import (
     Job,
     JobActive,
@@ -60,6 +60,8 @@ class TrackedPilot:
     state: JobActive = JobActive("queued", "not submitted yet")  # noqa: RUF009 - immutable
     has_run_jobs: bool = False
     is_cancelled: bool = False
+    unfinished_tasks: set[TaskRef] = field(default_factory=set)
+    """The tasks that it is running or has lost."""
 
 
 def read_usage(directory: Path) -> PilotUsage | None:

@@ -52,7 +52,7 @@ from warrener.targets.base import (
     PilotConfig,
 )
 from warrener.targets.host_checks import get_base_env
-from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, read_text, remove_file
+from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, PILOT_MEMORY_MESSAGE, read_text, remove_file
 from warrener_plugins.hpc.batch.base import BatchSystem
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_pool import PilotPool, read_usage
@@ -75,7 +75,7 @@ _TIME_MARGIN = 0.1
 """The share of a pilot's time that is assumed for a job without a timeout, and that no job can count on."""
 _MIN_POLL_S = 0.05
 _CLOSE_TIMEOUT_S = 12.0
-_MAX_LONG_TASKS = 10_000
+_MAX_EXCLUDED_TASKS = 10_000
 _SESSION_PATTERN = re.compile(r"SSH_.*|XDG_SESSION_.*|KRB5CCNAME|DISPLAY|SHLVL|(OLD)?PWD|_")
 """The variables that differ with every login."""
 _QUEUED = JobActive("queued")
@@ -131,8 +131,8 @@ class PilotTarget(BatchTarget):
         self._tracked: dict[str, _PilotAttempt] = {}
         self._misfits: dict[AttemptRef, str] = {}
         """Why attempts have become ordinary jobs."""
-        self._long_tasks = deque[TaskRef](maxlen=_MAX_LONG_TASKS)
-        """The tasks that had run for longer than was assumed when their pilot ended."""
+        self._excluded_tasks = deque[TaskRef](maxlen=_MAX_EXCLUDED_TASKS)
+        """The tasks for which a pilot had too little time or memory. Another one would lose them in the same way."""
         self._events = AttemptStartEndMarkerWatcher(self._attempts)
         self._reported: Mapping[AttemptRef, JobStatus] = {}
         self._setup_lock, self._read_lock = asyncio.Lock(), asyncio.Lock()
@@ -173,8 +173,8 @@ class PilotTarget(BatchTarget):
             f"needs more than {size.cpus} cores": need.cpus > size.cpus,
             f"needs more than {format_binary_size(size.memory_bytes)}": need.memory_bytes > size.memory_bytes,
             f"needs more than {size.gpus} GPUs": need.gpus > size.gpus,
-            "needs more time than a pilot has": need.time_s > (1 - _TIME_MARGIN) * size.time_s
-            or ref.task in self._long_tasks,
+            "needs more time": need.time_s > (1 - _TIME_MARGIN) * size.time_s,
+            "was in one that ran out of time or memory": ref.task in self._excluded_tasks,
             "requests nodes, tasks or disk space": max(nodes or 1, tasks or 1) > 1 or disk_bytes,
             "has `target_options` that are not among the run's --batch-options": not self._system.has_default_options(
                 job
@@ -286,6 +286,9 @@ class PilotTarget(BatchTarget):
                 remove_file(attempt.request.entry)
         else:
             attempt.state = self._evaluate_claimed(attempt, files, pilot_end)
+            if pilot := attempt.pool.pilots.get(attempt.pilot):
+                tasks = pilot.unfinished_tasks
+                (tasks.discard if isinstance(attempt.state, JobFinished) else tasks.add)(attempt.ref.task)
         if files.needs_secrets:
             if attempt.secrets is not None:
                 deliver_secrets(directory, attempt.secrets)
@@ -326,10 +329,13 @@ class PilotTarget(BatchTarget):
                 (f"its runner in the pilot {job_id} died", errors) if is_released else ("its pilot ended", pilot_end)
             )
             return JobLost(f"{what}: {why}" if why else what, True, job_id, node, usage)
+        if end.error == PILOT_MEMORY_MESSAGE:
+            self._excluded_tasks.append(attempt.ref.task)
+            return JobLost(end.error, True, job_id, node, usage)
         if end.error != EXTERNAL_STOP_MESSAGE:
             return replace(end, job_id=job_id, node=node, pilot=usage)
         if end.duration_s > attempt.request.need.time_s:
-            self._long_tasks.append(attempt.ref.task)
+            self._excluded_tasks.append(attempt.ref.task)
         reason = f"its pilot {job_id} was cancelled or preempted, or reached a limit"
         return JobLost(reason, True, job_id, node, usage)
 
@@ -422,7 +428,9 @@ class PilotTarget(BatchTarget):
         pilots = pool.list_submitted()
         states = await self._pilot_jobs.poll([pilot.handle for pilot in pilots], 0) if pilots else {}
         for pilot in pilots:
-            if end := await pool.update(pilot, states[pilot.handle.ref]):
+            if isinstance(state := states[pilot.handle.ref], JobFinished) and state.out_of_memory:
+                self._excluded_tasks += pilot.unfinished_tasks
+            if end := await pool.update(pilot, state):
                 async with self._read_lock:
                     await self._read(attempts, end)
         if pool.get_error():
