@@ -209,3 +209,13 @@ async def test_task_whose_pilot_is_killed_for_its_memory_is_repeated_as_an_ordin
     assert (await cluster.finish(job)).can_requeue
     again = await start_job(cluster.target, Job(["true"], cluster.directory), job.ref._replace(attempt=9))
     assert (await cluster.finish(again)).pilot is None
+
+
+@pytest.mark.parametrize("end", ["exit 1", "kill -KILL $PPID"])
+async def test_steps_end_with_their_job_and_not_with_its_neighbour(cluster: Cluster, end: str) -> None:
+    neighbour = await cluster.start(f"srun sh -c '{WAITS}; flock -n lock echo free'")
+    await wait_until((cluster.directory / "started").exists)
+    script = f"srun flock lock sh -c 'touch held; sleep 99' & until [ -e held ]; do sleep 0.1; done; {end}"
+    await cluster.finish(await cluster.start(script))
+    (cluster.directory / "go").touch()
+    assert await cluster.get_output(neighbour) == "free"

@@ -353,17 +353,34 @@ class StepPreemptionDetector:
 
     def reset(self) -> None:
         """Forget earlier steps. A pilot does this before it forks a runner, because a user gets only a few watches."""
-        if self._may_have_steps():
+        if self.may_have_steps():
             if self._events is not None:
                 os.close(self._events)
             self._events = system.watch_opening([os.fsencode(f"{path}/srun") for path in os.get_exec_path()])
 
-    def _may_have_steps(self) -> bool:
+    def may_have_steps(self) -> bool:
         return self._events is None or bool(select.select([self._events], [], [], 0)[0])
 
     def is_preempted(self) -> bool:
         """Return whether a step may have been cut short. The result is false if Slurm does not answer."""
-        return self._may_have_steps() and is_job_preempted()
+        return self.may_have_steps() and is_job_preempted()
+
+
+def kill_pilot_leftovers(output: bytes, marker: int = 0) -> None:
+    """Kill the processes with a marker, and the steps that `srun` has started for the job with this result file.
+
+    Steps are not the runner's descendants. If `srun` is killed, Slurm lets them run until the pilot ends.
+    """
+
+    def is_leftover(pid: int) -> bool:
+        env = dict(map(_split_pair, system.read_environment(pid)))
+        is_step = b"SLURM_STEP_ID" in env and env.get(b"WARRENER_OUTPUT") == output
+        return (is_step or system.has_process_marker(pid, marker)) and system.ProcessStatus(pid).is_running
+
+    deadline_s = time.monotonic() + KILL_TIMEOUT_S
+    while time.monotonic() < deadline_s and (left := list(filter(is_leftover, system.list_pids()))):
+        for pid in left:
+            send_signal(pid, signal.SIGKILL)
 
 
 def query_slurm(*argv: str) -> list[bytes]:
@@ -594,6 +611,8 @@ class JobRunner:
                 self._checkpoint_at = self._started + self._checkpoint_interval_s
             self._supervise()
             self._close()
+            if self._pilot_usage and self._preemption and self._preemption.may_have_steps():
+                kill_pilot_leftovers(self._env[b"WARRENER_OUTPUT"])
             if self._is_batch_job and self._stop_reason is None:
                 self._detect_termination()
             self._blame_pilot_end()

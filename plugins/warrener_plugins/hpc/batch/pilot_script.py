@@ -252,10 +252,8 @@ class Pilot:
     def _finish(self, job: _RunningJob, problem: str = "") -> None:
         """Tell the worker that an attempt has ended. If its runner has died, first kill what that has left behind."""
         if not (job.directory / "exit.json").exists():
-            deadline_s = time.monotonic() + runner.KILL_TIMEOUT_S
-            while time.monotonic() < deadline_s and (left := _list_marked(job.marker)):
-                for pid in left:
-                    runner.send_signal(pid, signal.SIGKILL)
+            spec = runner.read_bytes(f"{job.directory}/spec", runner.SPEC_BYTES)
+            runner.kill_pilot_leftovers(spec.partition(b"\0env=WARRENER_OUTPUT=")[2].partition(b"\0")[0], job.marker)
         sys.stderr.write(problem)
         with suppress(OSError):  # This needs no disk space. Without it, the attempt is lost when the pilot ends.
             os.link(job.directory / "owner", job.directory / "released")
@@ -273,11 +271,6 @@ class Pilot:
         with suppress(OSError):
             usage = self._size.cpus, self._job_count, now_s - self._started_s, self._busy_cpu_s
             runner.write_atomically("usage", json.dumps(usage))
-
-
-def _list_marked(marker: int) -> list[int]:
-    marked = (pid for pid in system.list_pids() if system.has_process_marker(pid, marker))
-    return [pid for pid in marked if system.ProcessStatus(pid).is_running]
 
 
 def main(directory: str, queue: str, attempts: str, size: str, idle_s: str) -> None:
