@@ -20,7 +20,16 @@ from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import build_script_command
-from warrener.targets.base import AfterCommand, CheckpointConfig, Job, JobHandle, JobLost, JobPostponed, JobResources
+from warrener.targets.base import (
+    AfterCommand,
+    CheckpointConfig,
+    Job,
+    JobHandle,
+    JobLost,
+    JobPostponed,
+    JobResources,
+    PilotConfig,
+)
 from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
@@ -308,3 +317,14 @@ async def test_accounting_outage_only_omits_reason_for_lost_job(slurm, user) -> 
         assert "no record of how it ended" in end.reason
     finally:
         slurm.accounting.start()
+
+
+async def test_pilot_takes_no_more_jobs_in_the_grace_time_of_a_preemption(slurm, tmp_path) -> None:
+    target = make_batch_target(tmp_path / "site", slurm.env, TIMEOUTS, options=["-pgrace"], pilots=PilotConfig(1))
+    job = await start_job(target, Job(["srun", "sh", "-c", WAITS], tmp_path), REF)
+    await wait_until((tmp_path / "started").exists)
+    slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
+    first = await wait_for_end(target, job)
+    again = await wait_for_end(target, await start_job(target, Job(["srun", "true"], tmp_path), REF._replace(n=9)))
+    await target.close()
+    assert (first.can_requeue, again.exit_code, again.job_id != first.job_id) == (True, 0, True)

@@ -349,6 +349,7 @@ class StepPreemptionDetector:
 
     def __init__(self) -> None:
         self._events: int | None = None
+        self.was_preempted = False
         self.reset()
 
     def reset(self) -> None:
@@ -363,7 +364,8 @@ class StepPreemptionDetector:
 
     def is_preempted(self) -> bool:
         """Return whether a step may have been cut short. The result is false if Slurm does not answer."""
-        return self.may_have_steps() and is_job_preempted()
+        self.was_preempted = self.may_have_steps() and is_job_preempted()
+        return self.was_preempted
 
 
 def kill_pilot_leftovers(output: bytes, marker: int = 0) -> None:
@@ -543,14 +545,15 @@ class JobRunner:
         elif grace_s is not None:
             self._ignores_sigterm = self._checkpoint_signal != signal.SIGTERM
 
-    def run_in_pilot(self, preemption: StepPreemptionDetector) -> None:
-        """Run the attempt in a batch job that other attempts share."""
+    def run_in_pilot(self, preemption: StepPreemptionDetector) -> bool:
+        """Run the attempt in a batch job that other attempts share, and return whether that job is being preempted."""
         self._enter_batch_job()
         self._preemption, self._pilot_usage = preemption, ResourceUsageMonitor({})
         if "/step_batch" in system.find_memory_cgroup(os.getpid()):
             self._pilot_usage.include_container()  # With cgroup v1, the job's cgroup does not count the kills in it.
         self._earlier_oom_kills = self._pilot_usage.count_oom_kills()
         self.run()
+        return preemption.was_preempted
 
     def _enter_batch_job(self) -> None:
         unset = self._env.pop(b"WARRENER_UNSET_ENV", b"").split()  # The server has them, but not the run's command.

@@ -39,6 +39,8 @@ else:
 
 _MIN_POLL_S, _MAX_POLL_S = 0.05, 2.0
 _USAGE_INTERVAL_S = 10.0
+_PAUSE_S = compute_node_script.SECRETS_TIMEOUT_S
+"""For how long a pilot takes no attempts after it has lost one for a reason that would also apply to the next."""
 _GPU_VARIABLES = (
     "SLURM_JOB_GPUS",
     "CUDA_VISIBLE_DEVICES",
@@ -126,14 +128,14 @@ class Pilot:
         self._preemption = runner.StepPreemptionDetector()
         self._requests: dict[str, PilotRequest | None] = {}
         self._running: dict[int, _RunningJob] = {}
-        self._started_s = self._changed_s = self._counted_s = time.monotonic()
+        self._started_s = self._changed_s = self._counted_s = self._paused_until_s = time.monotonic()
         self._job_count, self._busy_cpu_s = 0, 0.0
 
     def run(self) -> None:
         self._write_usage()
         while True:
             self._reap()
-            is_stopping = signal.SIGTERM in runner.RECEIVED_SIGNALS
+            is_stopping = self._is_stopping()
             if not is_stopping:
                 self._start_jobs()
             quiet_s = time.monotonic() - self._changed_s
@@ -150,6 +152,9 @@ class Pilot:
                 os.read(self._wakeup, runner.CHUNK_BYTES)
         if self._requests and not (self._job_count or is_stopping):
             sys.exit(f"no waiting task fits the {self._size.cpus} cores and {self._size.time_s:.0f} s that it has got")
+
+    def _is_stopping(self) -> bool:
+        return signal.SIGTERM in runner.RECEIVED_SIGNALS or time.monotonic() < self._paused_until_s
 
     def _iter_requests(self) -> Iterator[PilotRequest]:
         for name in list(self._requests):
@@ -169,7 +174,7 @@ class Pilot:
             self._iter_requests(), total, [job.request.need for job in self._running.values()]
         ):
             del self._requests[Path(request.entry).name]
-            if signal.SIGTERM not in runner.RECEIVED_SIGNALS and self._claim(request):
+            if not self._is_stopping() and self._claim(request):
                 self._start(request)
 
     def _claim(self, request: PilotRequest) -> bool:
@@ -197,24 +202,30 @@ class Pilot:
             pid = os.fork()
         except OSError as error:
             self._finish(job, f"the pilot cannot start a process: {error}\n")
+            self._paused_until_s = time.monotonic() + _PAUSE_S
             return
         if pid == 0:
+            must_pause = False
             try:
-                self._become_runner(job)
+                must_pause = self._become_runner(job)
+            except SystemExit as error:  # No worker has delivered the secrets.
+                must_pause = True
+                runner.write_atomically("runner.log", str(error))
             except BaseException:  # noqa: BLE001 - the child must never return to the pilot's loop
                 runner.write_atomically("runner.log", traceback.format_exc())
             finally:
-                os._exit(0)
+                os._exit(must_pause)
         self._running[pid], self._changed_s = job, time.monotonic()
 
-    def _become_runner(self, job: _RunningJob) -> None:
+    def _become_runner(self, job: _RunningJob) -> bool:
+        """Run an attempt, and return whether the pilot is being preempted."""
         os.chdir(job.directory)
         system.set_process_title(b"runner " + bytes(job.directory))
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         secrets = compute_node_script.announce_start(has_secrets=job.request.has_secrets)
         wakeup = runner.set_up_process()
         if signal.SIGTERM in runner.RECEIVED_SIGNALS or not runner.claim_attempt():
-            return
+            return False
         spec = runner.read_spec() | {"process_marker": [b"%d" % job.marker]}
         del spec["end_event_file"]
         if job.request.need.memory_bytes:
@@ -224,7 +235,7 @@ class Pilot:
             with suppress(KeyError, OSError):  # Scripts assume that no other job uses the one that the cluster sets.
                 os.environ["TMPDIR"] = own = tempfile.mkdtemp(dir=os.environ["TMPDIR"])
                 stack.callback(shutil.rmtree, own, ignore_errors=True)
-            runner.create_runner(spec, secrets.split(b"\0")[:-2], wakeup).run_in_pilot(self._preemption)
+            return runner.create_runner(spec, secrets.split(b"\0")[:-2], wakeup).run_in_pilot(self._preemption)
 
     def _restrict_to_share(self, job: _RunningJob) -> None:
         """Make this process look like a batch job that has only one attempt's resources."""
@@ -244,7 +255,10 @@ class Pilot:
         system.restrict_cpus(list(job.cores), self._size.cpus)
 
     def _reap(self) -> None:
-        while self._running and (pid := os.waitpid(-1, os.WNOHANG)[0]):
+        while self._running and (child := os.waitpid(-1, os.WNOHANG))[0]:
+            pid, status = child
+            if os.WEXITSTATUS(status):
+                self._paused_until_s = time.monotonic() + _PAUSE_S
             self._write_usage()
             self._finish(self._running.pop(pid))
             self._changed_s = time.monotonic()
