@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -192,6 +193,7 @@ async def test_pilot_that_cannot_start_fails_its_jobs_with_the_reason(cluster, o
         end = await cluster.finish(await cluster.start("true"))
         assert end.stop_reason == "rejected"
         assert message in end.error
+        assert "`--pilots cpus=4,memory=7200MiB,gpus=0,time=240m`" in end.error
     assert len(cluster.list_states()) == job_count  # Slurm also records a request that excluded both nodes.
 
 
@@ -219,3 +221,10 @@ async def test_steps_end_with_their_job_and_not_with_its_neighbour(cluster: Clus
     await cluster.finish(await cluster.start(script))
     (cluster.directory / "go").touch()
     assert await cluster.get_output(neighbour) == "free"
+
+
+async def test_one_broken_node_does_not_fail_the_jobs_of_many_pilots(cluster: Cluster) -> None:
+    (cluster.directory / "profile").write_text("[ $SLURMD_NODENAME = n2 ] || exit 1")
+    cluster.restart(f"--export=ALL,BASH_ENV={cluster.directory}/profile", max_count=4, cpus=1)
+    jobs = await asyncio.gather(*(cluster.start("echo $SLURMD_NODENAME") for _ in range(4)))
+    assert [await cluster.get_output(job) for job in jobs] == ["n2"] * 4

@@ -41,13 +41,11 @@ from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 
 MAX_FAILED_STARTS = 3
-"""After this many pilots in a row have failed without running anything, the waiting attempts fail."""
+"""After pilots have failed this many times in a row without running anything, the waiting attempts fail."""
 _GRACE_S = 60.0
 """How long a terminated pilot's runners have to stop their jobs. The batch system usually allows less."""
 _MAX_QUOTED_BYTES = 600
-_ADVICE = "Check the batch options and the setting `pilots` (cpus, memory, gpus, time), or use `--pilots 0`"
-_JOB_ADVICE_PATTERN = re.compile(r"\. To fix this, .*")
-"""The batch system's advice names the fields of a task, which a pilot does not have."""
+_ADVICE_PREFIX = ". To fix this, "
 _MAX_NUMBER = 10**9
 
 
@@ -60,6 +58,8 @@ class TrackedPilot:
     state: JobActive = JobActive("queued", "not submitted yet")  # noqa: RUF009 - immutable
     has_run_jobs: bool = False
     is_cancelled: bool = False
+    earlier_failures: int = 0
+    """How many starts had failed when it was submitted. One broken node can fail all pilots of a submission."""
     unfinished_tasks: set[TaskRef] = field(default_factory=set)
     """The tasks that it is running or has lost."""
 
@@ -70,6 +70,13 @@ def read_usage(directory: Path) -> PilotUsage | None:
         cpus, jobs, elapsed_s, busy_cpu_s = json.loads(read_text(f"{directory}/usage"))
         return PilotUsage(int(cpus), int(jobs), float(elapsed_s), float(busy_cpu_s))
     return None
+
+
+def _replace_advice(problem: str, pilot: TrackedPilot) -> str:
+    """Say what a pilot has requested, instead of advising the user to change the fields of a task."""
+    cpus, memory_bytes, gpus, time_s = json.loads(pilot.handle.metadata)[1]
+    size = f"cpus={cpus},memory={memory_bytes >> 20}MiB,gpus={gpus},time={math.ceil(time_s / 60)}m"
+    return f"{problem.partition(_ADVICE_PREFIX)[0].rstrip('.')}. It requested `--pilots {size}`"
 
 
 def count_needed_pilots(needs: Sequence[PilotSize], size: PilotSize) -> int:
@@ -108,8 +115,8 @@ class PilotPool:
     def get_error(self) -> str:
         """Return why the waiting attempts cannot run, or an empty string if a pilot may still start them."""
         is_hopeless = self._failed_starts >= MAX_FAILED_STARTS and time.monotonic() < self._paused_until_s
-        problem = _JOB_ADVICE_PATTERN.sub("", self._problem).rstrip(".")
-        return f"no pilot can run: {problem}. {_ADVICE}" if is_hopeless and not self.pilots else ""
+        advice = "Check these values and the batch options, or use `--pilots 0`"
+        return f"no pilot can run: {self._problem}. {advice}" if is_hopeless and not self.pilots else ""
 
     def describe_wait(self) -> str:
         """Return what an attempt in the queue is waiting for."""
@@ -145,7 +152,8 @@ class PilotPool:
     def submit(self, ref: AttemptRef, size: PilotSize) -> None:
         """Submit a pilot in the background, or complete the submission of an earlier process."""
         handle = JobHandle(ref, json.dumps([self.queue.name, size]))
-        self.pilots[ref.file_name] = TrackedPilot(handle, asyncio.create_task(self._submit(handle, size)))
+        submission = asyncio.create_task(self._submit(handle, size))
+        self.pilots[ref.file_name] = TrackedPilot(handle, submission, earlier_failures=self._failed_starts)
         self._last_queued_s = time.monotonic()
 
     async def adopt(self, handle: JobHandle) -> None:
@@ -183,7 +191,8 @@ class PilotPool:
                 self._problem, self._paused_until_s = result.reason, time.monotonic() + result.retry_after_s
                 self._failed_starts = 0
             except (TaskFailedError, OSError) as error:
-                self._record_failure(str(error), is_final=getattr(error, "cause", None) is FailureCause.REJECTED)
+                is_rejected = getattr(error, "cause", None) is FailureCause.REJECTED
+                self._record_failure(pilot, str(error), is_final=is_rejected)
             del self.pilots[name]
         return [pilot for pilot in self.pilots.values() if pilot.submission is None]
 
@@ -195,20 +204,23 @@ class PilotPool:
                 pilot.has_run_jobs, self._problem, self._failed_starts = True, "", 0
                 self._series = secrets.randbelow(_MAX_NUMBER)
         if not isinstance(state, JobFinished | JobLost):
-            pilot.state = state if isinstance(state, JobActive) else pilot.state
+            if isinstance(state, JobActive):
+                has_advice = _ADVICE_PREFIX in state.reason
+                pilot.state = state._replace(reason=_replace_advice(state.reason, pilot)) if has_advice else state
             return ""
         reason = await asyncio.to_thread(self._describe_end, pilot.handle, state)
         is_rejected = isinstance(state, JobFinished) and state.stop_reason == "rejected"
         # A pilot without a node was cancelled by someone while it was pending.
         has_failed = isinstance(state, JobLost) or is_rejected or bool(state.exit_code and state.node)
         if has_failed and not (pilot.has_run_jobs or pilot.is_cancelled):
-            self._record_failure(reason, is_final=is_rejected)
+            self._record_failure(pilot, reason, is_final=is_rejected)
         await self._target.clean_up(pilot.handle)
         del self.pilots[pilot.handle.ref.file_name]
         return reason
 
-    def _record_failure(self, problem: str, *, is_final: bool) -> None:
-        self._problem, self._failed_starts = problem, MAX_FAILED_STARTS if is_final else self._failed_starts + 1
+    def _record_failure(self, pilot: TrackedPilot, problem: str, *, is_final: bool) -> None:
+        self._problem = _replace_advice(problem, pilot)
+        self._failed_starts += MAX_FAILED_STARTS if is_final else pilot.earlier_failures >= self._failed_starts
         if self._failed_starts >= MAX_FAILED_STARTS:
             self._paused_until_s = time.monotonic() + self._timeouts.resubmit_delay_s
 
