@@ -228,3 +228,22 @@ async def test_one_broken_node_does_not_fail_the_jobs_of_many_pilots(cluster: Cl
     cluster.restart(f"--export=ALL,BASH_ENV={cluster.directory}/profile", max_count=4, cpus=1)
     jobs = await asyncio.gather(*(cluster.start("echo $SLURMD_NODENAME") for _ in range(4)))
     assert [await cluster.get_output(job) for job in jobs] == ["n2"] * 4
+
+
+@pytest.mark.parametrize(
+    "damage",
+    ["truncate -s0 pilots/*/queues/*/*", "rm -r attempts/*/request pilots/*/queues", "rm -r pilots events batches"],
+)
+async def test_waiting_job_runs_although_its_queue_is_damaged(cluster: Cluster, damage: str) -> None:
+    cluster.restart(cpus=1)
+    await cluster.wait_for_status(await cluster.start(f"{WAITS}; cd site; {damage}"), "phase='running'")
+    waiting = await cluster.start("echo ran")
+    (cluster.directory / "go").touch()
+    assert await cluster.get_output(waiting) == "ran"
+
+
+async def test_job_that_deletes_its_files_is_lost_without_waiting_for_its_pilot(cluster: Cluster) -> None:
+    cluster.restart(idle_s=600)
+    await cluster.wait_for_status(job := await cluster.start(f"{WAITS}; rm -r site/attempts/*"), "phase='running'")
+    (cluster.directory / "go").touch()
+    assert (await cluster.finish(job)).reason == "the job's files were deleted on the cluster"

@@ -198,8 +198,7 @@ class PilotTarget(BatchTarget):
         directory = self.get_attempt_dir(ref)
         try:
             self._starter.create_attempt_dir(directory, job, metadata)
-            with open_directory(directory) as dir_fd:
-                write_atomically(dir_fd, "request", json.dumps(request).encode())
+            _write_request(directory, request)
             disk.sync_attempt_dirs([directory])
             _enqueue(directory, request)
         except OSError as error:
@@ -302,12 +301,16 @@ class PilotTarget(BatchTarget):
         directory = self.get_attempt_dir(attempt.ref)
         if files.verdict is not None:
             return files.verdict
-        if not directory.exists() and attempt.pilot not in attempt.pool.pilots:
+        is_running = attempt.pilot in attempt.pool.pilots and not self._events.has_seen(directory.name, "ended")
+        if not (directory.exists() or is_running):
             return JobLost("the job's files were deleted on the cluster")
         if (error := attempt.pool.get_error()) and try_block_start(directory):
             return save_verdict(directory, JobFinished(0, 0.0, "rejected", error))
         if (files.stop_requested or os.path.lexists(directory / "owner")) and try_block_start(directory):
             return NEVER_STARTED
+        if PilotRequest.read(directory / "request") != attempt.request:  # Otherwise pilots would come and go forever.
+            remove_file(attempt.request.entry)
+            _write_request(directory, attempt.request)
         _enqueue(directory, attempt.request)  # A crash or a purge may have removed the entry.
         return _QUEUED
 
@@ -450,6 +453,11 @@ class PilotTarget(BatchTarget):
                     if not any(pilot.is_cancelled or pilot.submission for pilot in pilots):
                         break
                     await asyncio.sleep(self._timeouts.batch_window_s)
+
+
+def _write_request(directory: Path, request: PilotRequest) -> None:
+    with open_directory(directory) as dir_fd:
+        write_atomically(dir_fd, "request", json.dumps(request).encode())
 
 
 def _enqueue(directory: Path, request: PilotRequest) -> None:
