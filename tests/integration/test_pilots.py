@@ -188,12 +188,12 @@ async def test_pending_pilot_is_explained_and_is_cancelled_when_the_work_ends(cl
 )
 async def test_pilot_that_cannot_start_fails_its_jobs_with_the_reason(cluster, option, message, job_count) -> None:
     (cluster.directory / "profile").write_text("echo broken profile >&2; exit 1")
-    cluster.restart(option.format(cluster.directory))
+    cluster.restart(option.format(cluster.directory), cpus=4, memory_bytes=2**30)
     for _ in range(2):
         end = await cluster.finish(await cluster.start("true"))
         assert end.stop_reason == "rejected"
         assert message in end.error
-        assert "`--pilots cpus=4,memory=7200MiB,gpus=0,time=240m`" in end.error
+        assert "`--pilots cpus=4,memory=1024MiB,gpus=0,time=240m`" in end.error
     assert len(cluster.list_states()) == job_count  # Slurm also records a request that excluded both nodes.
 
 

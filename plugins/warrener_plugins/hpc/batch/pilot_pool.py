@@ -75,7 +75,8 @@ def read_usage(directory: Path) -> PilotUsage | None:
 def _replace_advice(problem: str, pilot: TrackedPilot) -> str:
     """Say what a pilot has requested, instead of advising the user to change the fields of a task."""
     cpus, memory_bytes, gpus, time_s = json.loads(pilot.handle.metadata)[1]
-    size = f"cpus={cpus},memory={memory_bytes >> 20}MiB,gpus={gpus},time={math.ceil(time_s / 60)}m"
+    memory = f"memory={memory_bytes >> 20}MiB," if memory_bytes else ""
+    size = f"cpus={cpus},{memory}gpus={gpus},time={math.ceil(time_s / 60)}m"
     return f"{problem.partition(_ADVICE_PREFIX)[0].rstrip('.')}. It requested `--pilots {size}`"
 
 

@@ -270,7 +270,7 @@ def _explain_repeat(task: TaskRow, last: EndedAttemptRow) -> str:
     if policy.continue_exit and last.exit_code == policy.continue_exit:
         return "to resume from its checkpoint"
     if not policy.repeats or last.cause is not None:
-        return f"to start another attempt, which does not count as a retries: {format_one_line(last.message or '')}"
+        return f"to start another attempt, which does not count as a retry: {format_one_line(last.message or '')}"
     unresolved_spec = json.loads(task.spec)
     return (
         f"to start iteration {unresolved_spec['item']['iteration']:,} of at most {unresolved_spec['repeat']['max']:,}"
