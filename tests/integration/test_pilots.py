@@ -199,7 +199,8 @@ async def test_pilot_that_cannot_start_fails_its_jobs_with_the_reason(cluster, o
 
 @pytest.mark.parametrize("script", [GROWS, f"trap 'exit 0' TERM; {GROWS} & wait", f"srun bash -c '{GROWS}' || exit 1"])
 async def test_ordinary_job_that_polling_kills_for_its_memory_has_the_cause_oom(slurm, tmp_path, script: str) -> None:
-    worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env))
+    target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(report_wait_s=3600))
+    worker = JobExecutorHarness(tmp_path, target=target)
     failed = await worker.expect_failure(worker.make_assignment(script, resources={"memory": "64Mi"}))
     assert failed.cause == "oom", (failed, worker.output)
 

@@ -366,7 +366,7 @@ class BatchJobPoller:
         return states
 
     def _find_memory_kills(self, ended: Collection[TrackedBatchAttempt]) -> dict[TrackedBatchAttempt, JobFinished]:
-        """Return the verdicts of jobs that were killed by polling their memory. Their states call them cancelled."""
+        """Return the verdicts of jobs that were killed by polling their memory. Their states do not tell."""
         killed = (attempt for attempt in ended if self._system.is_memory_kill(self._read_error_output(attempt)))
         return dict.fromkeys(killed, _KILLED_STATES["memory"])
 
@@ -477,7 +477,9 @@ class BatchJobPoller:
             attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
         if attempt.missing_since_s is None:  # The job list may be much older than the job, so its time does not count.
             attempt.missing_since_s = asyncio.get_running_loop().time()
-        if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
+        if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s and not (
+            rows and await asyncio.to_thread(self._find_memory_kills, [attempt])
+        ):
             self._queue.refresh_soon()
             return present
         rows = rows or await self._queue.get_history(members)
