@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.targets.base import PilotConfig
+from warrener.targets.base import Job, JobResources, PilotConfig
 from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.pilot_script import PilotRequest, PilotSize, select_next
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
@@ -43,3 +43,10 @@ def test_every_job_that_fits_starts_despite_endless_small_ones_and_none_overfill
 def test_default_size_fits_every_node_of_the_partition(options, fields, cpus, memory_mib, time_s) -> None:
     command = SlurmBatchSystem(options.split()).build_pilot_size_command(PilotConfig(1, **fields))
     assert command.parse(HostCommandResult(0, NODES)) == (cpus, memory_mib * 2**20, 0, time_s)
+
+
+def test_type_of_gpus_comes_from_the_batch_options(tmp_path) -> None:
+    system = SlurmBatchSystem(["--gres=gpu:a100:1"])
+    assert system.build_resource_options(Job([], tmp_path, resources=JobResources(gpus=4))) == ["--gres=gpu:a100:4"]
+    fits = [system.has_default_options(Job([], tmp_path, options={"gpu": name})) for name in ("a100", "v100")]
+    assert fits == [True, False]

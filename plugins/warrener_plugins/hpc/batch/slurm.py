@@ -137,7 +137,7 @@ _MEMORY_OPTIONS = ("--mem", "--mem-per-cpu", "--mem-per-gpu")
 """`sbatch` accepts only one of these."""
 _OPTION_ALIASES = {
     "account": ("-A", "SBATCH_ACCOUNT"), "constraint": ("-C", "SBATCH_CONSTRAINT"), "cpus-per-task": ("-c", ""),
-    "mem": ("", "SBATCH_MEM_PER_NODE"), "mem-per-cpu": ("", "SBATCH_MEM_PER_CPU"),
+    "mem": ("", "SBATCH_MEM_PER_NODE"), "mem-per-cpu": ("", "SBATCH_MEM_PER_CPU"), "gres": ("", "SBATCH_GRES"),
     "partition": ("-p", "SBATCH_PARTITION"), "qos": ("-q", "SBATCH_QOS"), "time": ("-t", "SBATCH_TIMELIMIT"),
 }  # fmt: skip
 """The short forms and environment variables of some options of sbatch(1)."""
@@ -189,7 +189,7 @@ class SlurmBatchSystem:
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
         resources, options = job.resources, dict(job.options)
-        gpu = f"gpu:{options.pop('gpu')}" if "gpu" in options else "gpu"
+        gpu = f"gpu:{options.pop('gpu', self._get_default('gpu'))}".rstrip(":")
         lines = [f"--{name}={value}" if value else f"--{name}" for name, value in sorted(options.items())]
         # Without --nodes, Slurm could spread the tasks over any number of nodes and allocate the full memory on each.
         if resources.nodes or resources.tasks:
@@ -213,6 +213,9 @@ class SlurmBatchSystem:
 
     def _get_default(self, name: str) -> str:
         """Return the value that an option has in every submission, or an empty string."""
+        if name == "gpu":
+            match = re.search(r"\bgpu:([^:,]+):\d", self._get_default("gres"))
+            return match[1] if match else ""
         letter, variable = _OPTION_ALIASES.get(name, ("", ""))
         return _get_option(self._options, f"--{name}", letter) or os.environ.get(variable, "")
 
