@@ -477,9 +477,9 @@ class BatchJobPoller:
             attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
         if attempt.missing_since_s is None:  # The job list may be much older than the job, so its time does not count.
             attempt.missing_since_s = asyncio.get_running_loop().time()
-        if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s and not (
-            rows and await asyncio.to_thread(self._find_memory_kills, [attempt])
-        ):
+        if rows and await asyncio.to_thread(self._find_memory_kills, [attempt]):
+            return _KILLED_STATES["memory"]
+        if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
             self._queue.refresh_soon()
             return present
         rows = rows or await self._queue.get_history(members)
