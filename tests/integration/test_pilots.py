@@ -248,3 +248,12 @@ async def test_job_that_deletes_its_files_is_lost_without_waiting_for_its_pilot(
     await cluster.wait_for_status(job := await cluster.start(f"{WAITS}; rm -r site/attempts/*"), "phase='running'")
     (cluster.directory / "go").touch()
     assert (await cluster.finish(job)).reason == "the job's files were deleted on the cluster"
+
+
+async def test_job_has_a_pilot_when_it_is_accepted_although_an_outdated_one_has_just_ended(cluster: Cluster) -> None:
+    await cluster.finish(await cluster.start("true"))
+    await cluster.target.close()
+    await wait_until(lambda: cluster.list_states() == ["COMPLETED"])
+    cluster.restart(cpus=1)
+    await cluster.start("touch ran")
+    await wait_until((cluster.directory / "ran").exists)

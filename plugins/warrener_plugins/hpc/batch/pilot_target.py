@@ -162,8 +162,9 @@ class PilotTarget(BatchTarget):
         attempt.secrets, self._changed_s = job.secrets, time.monotonic()
         self._keep_managing()
         # A started job should run even if this process exits now.
-        while attempt.state is _QUEUED and not attempt.pool.has_answer and time.monotonic() < until_s:  # noqa: ASYNC110
+        while attempt.state is _QUEUED and not attempt.pool.has_answer and time.monotonic() < until_s:
             await asyncio.sleep(self._timeouts.batch_window_s)
+            self._keep_managing()
         return JobHandle(ref, metadata)
 
     def _explain_misfit(self, ref: AttemptRef, job: Job, size: PilotSize) -> str:
