@@ -257,3 +257,9 @@ async def test_job_has_a_pilot_when_it_is_accepted_although_an_outdated_one_has_
     cluster.restart(cpus=1)
     await cluster.start("touch ran")
     await wait_until((cluster.directory / "ran").exists)
+
+
+async def test_target_that_was_only_opened_leaves_the_pilots_of_its_worker_alone(cluster: Cluster) -> None:
+    await cluster.finish(await cluster.start("true"))
+    await Cluster(cluster.slurm, cluster.directory).target.close()
+    assert not list(cluster.directory.rglob("drain"))

@@ -443,9 +443,10 @@ class PilotTarget(BatchTarget):
 
     async def close(self) -> None:
         """Give up the pilots that have no work. If the batch system is slow, pending ones exit when they start."""
-        if self._manager is not None:
-            self._manager.cancel()
-            await asyncio.wait([self._manager])
+        if self._manager is None:  # Commands such as `warrener debug` open the target of a worker that may be running.
+            return
+        self._manager.cancel()
+        await asyncio.wait([self._manager])
         with suppress(OSError):
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 while not await self._starter.is_fenced():

@@ -183,7 +183,8 @@ async def check_target(
         job_timeout_s: If given, a test job is run as well, and may take this long.
     """
     try:
-        provider = create_provider(settings)
+        # Pilots belong to the worker, which may be running, and the test job would wait behind its backlog.
+        provider = create_provider(settings.model_copy(update={"pilots": ""}))
     except (InvalidSettingsError, PluginError) as error:
         yield fault(HOST_SUBJECT, str(error), "check WARRENER_TARGET")
         return
