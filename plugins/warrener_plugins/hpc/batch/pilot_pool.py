@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-import re
 import secrets
 import sys
 import time
@@ -77,7 +76,8 @@ def _replace_advice(problem: str, pilot: TrackedPilot) -> str:
     cpus, memory_bytes, gpus, time_s = json.loads(pilot.handle.metadata)[1]
     memory = f"memory={memory_bytes >> 20}MiB," if memory_bytes else ""
     size = f"cpus={cpus},{memory}gpus={gpus},time={math.ceil(time_s / 60)}m"
-    return f"{problem.partition(_ADVICE_PREFIX)[0].rstrip('.')}. It requested `--pilots {size}`"
+    advice = "Check these values and the batch options, or use `--pilots 0`"
+    return f"{problem.partition(_ADVICE_PREFIX)[0].rstrip('.')}. It requested `--pilots {size}`. {advice}"
 
 
 def count_needed_pilots(needs: Sequence[PilotSize], size: PilotSize) -> int:
@@ -116,8 +116,7 @@ class PilotPool:
     def get_error(self) -> str:
         """Return why the waiting attempts cannot run, or an empty string if a pilot may still start them."""
         is_hopeless = self._failed_starts >= MAX_FAILED_STARTS and time.monotonic() < self._paused_until_s
-        advice = "Check these values and the batch options, or use `--pilots 0`"
-        return f"no pilot can run: {self._problem}. {advice}" if is_hopeless and not self.pilots else ""
+        return f"no pilot can run: {self._problem}" if is_hopeless and not self.pilots else ""
 
     def describe_wait(self) -> str:
         """Return what an attempt in the queue is waiting for."""
@@ -125,8 +124,7 @@ class PilotPool:
         running = sum(state.phase == "running" for state in states)
         parts = [f"{running} of at most {self._config.max_count} running"] if running else []
         if state := next((state for state in states if state.phase != "running"), None):
-            reason = _JOB_ADVICE_PATTERN.sub(f". {_ADVICE}", state.reason)
-            parts.append(f"pilot {state.job_id}: {reason}" if state.job_id else reason)
+            parts.append(f"pilot {state.job_id}: {state.reason}" if state.job_id else state.reason)
         elif self._problem:
             parts.append(f"no more could start: {self._problem}")
         return "; ".join(["waiting for room in a pilot" if running else "waiting for a pilot", *parts])

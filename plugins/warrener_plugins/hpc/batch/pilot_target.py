@@ -174,8 +174,8 @@ class PilotTarget(BatchTarget):
             f"needs more than {size.cpus} cores": need.cpus > size.cpus,
             f"needs more than {format_binary_size(size.memory_bytes)}": need.memory_bytes > size.memory_bytes,
             f"needs more than {size.gpus} GPUs": need.gpus > size.gpus,
-            "needs more time": need.time_s > (1 - _TIME_MARGIN) * size.time_s,
-            "was in one that ran out of time or memory": ref.task in self._excluded_tasks,
+            "needs more time than a pilot has": need.time_s > (1 - _TIME_MARGIN) * size.time_s,
+            "was in a pilot that ran out of time or memory": ref.task in self._excluded_tasks,
             "requests nodes, tasks or disk space": max(nodes or 1, tasks or 1) > 1 or disk_bytes,
             "has `target_options` that are not among the run's --batch-options": not self._system.has_default_options(
                 job
