@@ -64,7 +64,7 @@ async def test_existing_user_is_linked_and_logs_in_with_browser_and_cli(
     user = Terminal.create(tmp_path, WARRENER_GATEWAY=url)
     problems.allow(f"{glewlwyd.url}|403")
     glewlwyd.set_user("grace", name="Grace.Hopper", groups=["navy"])
-    for line in ("admin users add grace-hopper", "admin projects set-member default navy submitter --group"):
+    for line in ("admin set user/grace-hopper", "admin projects set-member default navy submitter --group"):
         await asyncio.to_thread(admin.check_output, *line.split())
 
     await page.goto("runs?state=failed")

@@ -314,7 +314,7 @@ def tenant(engine, make_user) -> Iterator[User]:
     with subprocess.Popen(command, cwd=home, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as up:
         try:
             assert any(b"http://" in line for line in up.stdout)
-            admin.warrener("admin", "pools", "update", "default", "--require-containers")
+            admin.warrener("admin", "set", "pool/default", "projects=all", "require_containers=true")
             yield User(data / "default", admin.env)
         finally:
             up.terminate()
@@ -403,8 +403,7 @@ async def test_two_projects_share_a_pool_of_a_fleet(make_user, busybox, tmp_path
         async with AsyncClient(gateway, token=token) as client, open_store(fleet.store_url) as store:
             await wait_for_gateway(client, healthy=True)
             users = {name: log_in(await create_user(store, f"{name}-user", {name: "submitter"})) for name in projects}
-        options = ["--all-projects", "--require-containers", "--broker", fleet.rabbitmq.url]
-        log_in(token).warrener("admin", "pools", "add", "shared", *options)
+        log_in(token).warrener("admin", "set", "pool/shared", "projects=all", "require_containers=true")
         broker = fleet.rabbitmq.add_user(
             fleet.rabbitmq.url, "pool.shared.1", **get_pool_permissions("shared")._asdict()
         )

@@ -22,7 +22,7 @@ def test_first_administrator_adds_a_user_who_runs_a_workflow(tmp_path: Path) -> 
     ada = use_token(server.check_output("admin", "users", "bootstrap", "ada"))
     with server.run_up():
         assert "token is missing" in server.run("auth", "whoami").stderr
-        for command in ("admin projects add red", "admin users add bob", "admin projects set-member red bob submitter"):
+        for command in ("admin set project/red", "admin set user/bob", "admin projects set-member red bob submitter"):
             ada.check_output(*command.split())
         bob = use_token(ada.check_output("auth", "tokens", "create", "laptop", "--user", "bob"))
         bob.check_output("run", "hello.yaml")

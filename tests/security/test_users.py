@@ -114,8 +114,7 @@ def build_scope(token: str, method: str = "GET", path: str = "/api/v1/runs") -> 
 @ON_BOTH_DATABASES
 @pytest.mark.parametrize("end", ["revoked", "expired", "disabled"])
 async def test_token_ends_together_with_its_sessions_and_login_codes(gateway: Gateway, end: str) -> None:
-    await gateway.call(TOKEN, "POST /users", 201, name="ada")
-    await gateway.call(TOKEN, "POST /users", 409, name="ada", is_admin=True)
+    await gateway.call(TOKEN, "PUT /users/ada", admin=False)
     created = await gateway.call(TOKEN, "POST /tokens", 201, name="laptop", user="ada", lifetime="1h")
     await gateway.log_in(token := created["token"])
     unused = await gateway.create_code(token)
@@ -145,7 +144,7 @@ async def test_user_has_the_highest_of_own_and_group_roles(gateway: Gateway) -> 
         assert (await gateway.call(token, "GET /me"))["roles"] == {"red": held}
     await gateway.call(TOKEN, "DELETE /projects/red/members/user/ada")
     gateway.now += REVOCATION_DELAY
-    assert await gateway.call(token, "GET /projects") == [{"name": "red", "description": "", "role": "viewer"}]
+    assert [(one["name"], one["role"]) for one in await gateway.call(token, "GET /projects")] == [("red", "viewer")]
     await gateway.call(TOKEN, "PUT /projects/red/members/user/ada", 422, role="admin")
     await gateway.call(TOKEN, "PUT /projects/red/members/user/nobody", 404, role="viewer")
 
@@ -179,9 +178,9 @@ async def test_users_manage_only_their_own_tokens_and_addresses(gateway: Gateway
 
 async def test_cached_permissions_cannot_undo_their_own_removal(gateway: Gateway) -> None:
     token = await create_user(gateway.store, "ada", is_admin=True)
-    await gateway.call(token, "PATCH /users/ada", is_admin=False)
-    await gateway.call(token, "PATCH /users/ada", 403, is_admin=True)
-    await gateway.call(token, "POST /users", 403, name="eve", is_admin=True)
+    await gateway.call(token, "PUT /users/ada", admin=False)
+    await gateway.call(token, "PUT /users/ada", 403, admin=True)
+    await gateway.call(token, "PATCH /users/ada", 403, is_disabled=False)
     await gateway.call(token, "PUT /projects/default/members/user/ada", 403, role="maintainer")
     await gateway.call(token, "DELETE /projects/default/members/user/bob", 403)
     await gateway.call(token, "POST /tokens", 403, name="another")
@@ -333,10 +332,10 @@ async def connect(tmp_path: Path) -> AsyncIterator[Connect]:
     """Run a gateway, and yield a function that adds a maintainer of the project `red` and returns their client."""
     settings = make_settings(tmp_path)
     async with run_gateway(settings) as admin, AsyncExitStack() as stack:
-        await admin.create_project("red")
+        await admin.apply({"projects": {"red": {}}})
 
         async def add_user(name: str, project: str | None = None, **fields: bool) -> AsyncClient:
-            await admin.create_user(name, **fields)
+            await admin.apply({"users": {name: fields}})
             await admin.set_project_member("red", name, "maintainer")
             token = (await admin.create_token("test", user=name)).token
             return await stack.enter_async_context(AsyncClient(settings.listen_url, token=token, project=project))
@@ -345,9 +344,9 @@ async def connect(tmp_path: Path) -> AsyncIterator[Connect]:
 
 
 async def test_owner_of_a_submission_is_verified(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    bob, root = await connect("bob"), await connect("root", "red", is_admin=True)
-    portal = await connect("portal", is_service_account=True)
-    trusted = await connect("trusted", is_service_account=True, can_impersonate=True)
+    bob, root = await connect("bob"), await connect("root", "red", admin=True)
+    portal = await connect("portal", service_account=True)
+    trusted = await connect("trusted", service_account=True, impersonate=True)
     for client, owner, expected in (
         (bob, None, ("bob", None)),
         (portal, None, ("portal", None)),
@@ -368,7 +367,7 @@ async def test_owner_of_a_submission_is_verified(connect: Connect, monkeypatch: 
 
 
 async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Connect, tmp_path: Path) -> None:
-    ada, bob, root = await connect("ada"), await connect("bob"), await connect("root", is_admin=True)
+    ada, bob, root = await connect("ada"), await connect("bob"), await connect("root", admin=True)
     original = await ada.submit(WORKFLOW)
     repeated = await bob.start_run("plots", source_run=original.id)
     assert [(await client.deploy(WORKFLOW)).owner for client in (ada, bob)] == ["ada", "ada"]
@@ -410,7 +409,7 @@ IDENTITY = {"oidc_issuer": "https://old.example", "oidc_subject": "1"}
         ({}, {"is_disabled": False}, 200),
         ({}, IDENTITY, 200),
         (IDENTITY, IDENTITY, 200),
-        (IDENTITY, {"is_admin": True}, 200),
+        (IDENTITY, {"default_project": "default"}, 200),
         (IDENTITY, IDENTITY | {"oidc_subject": "2"}, 401),
         (IDENTITY, {"oidc_issuer": "https://new.example", "oidc_subject": "2"}, 200),
     ],
@@ -424,8 +423,8 @@ async def test_token_outlasts_a_change_of_its_user_only_if_the_same_person_kept_
 
 
 async def test_nobody_acts_for_a_disabled_user(connect: Connect) -> None:
-    ada, root = await connect("ada"), await connect("root", is_admin=True)
-    portal = await connect("portal", is_service_account=True, can_impersonate=True)
+    ada, root = await connect("ada"), await connect("root", admin=True)
+    portal = await connect("portal", service_account=True, impersonate=True)
     await ada.deploy(WORKFLOW)
     await root.update_user("ada", is_disabled=True)
     with pytest.raises(ForbiddenError, match="ada is disabled"):
@@ -507,7 +506,7 @@ async def test_only_the_user_or_an_administrator_changes_the_default_project(
 
 
 async def test_token_warns_its_user_and_the_administrators_before_it_expires(gateway: Gateway) -> None:
-    await gateway.call(TOKEN, "POST /users", 201, name="ada", is_admin=True)
+    await gateway.call(TOKEN, "PUT /users/ada", admin=True)
     created = await gateway.call(TOKEN, "POST /tokens", 201, name="laptop", user="ada", lifetime="30d")
     monitor, seen = RunDelayMonitor(gateway.store, DelayAlertThresholds), []
     for days in (22, 2):

@@ -155,7 +155,8 @@ class TwoProjects:
         return "owner"
 
     async def new_pool(self) -> str:
-        await self.call("admin", "POST /pools", {"name": (name := await self.new_name()), "projects": ["idle"]})
+        name = await self.new_name()
+        await self.call("admin", f"PUT /pools/{name}", {"projects": ["idle"]})
         return name
 
     async def new_target(self) -> str:

@@ -194,6 +194,9 @@ class ApplyResponse(ResponseModel):
     """The outcome for each object that a request has defined."""
 
     changes: ResponseList[ObjectChange]
+    omitted: ResponseList[LongString] = Field(
+        default=[], description="A sentence for each project, pool and privileged user that the request does not name."
+    )
     dry_run: bool = False
 
 

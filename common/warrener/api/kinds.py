@@ -107,9 +107,13 @@ def _build_read_verbs(role: Role, listed: str, single: str, query: str | None = 
     return {"list": Operation(role, listed, query), "get": Operation(role, single)}
 
 
+def _build_apply_verb(role: Role, definition: str) -> dict[Verb, Operation]:
+    return {"apply": Operation(role, "api.admin:ApplyResponse", definition)}
+
+
 def _build_write_verbs(role: Role, definition: str) -> dict[Verb, Operation]:
     return {
-        "apply": Operation(role, "api.admin:ApplyResponse", definition),
+        **_build_apply_verb(role, definition),
         "delete": Operation(role, "api.admin:ObjectChange", is_idempotent=False),
     }
 
@@ -160,6 +164,15 @@ _KINDS = (
         "It starts no new runs.",
         needs_scheduler=True,
     ),
+    ObjectKind("user", "users", "installation", _build_apply_verb(Role.ADMIN, "api.users:UserDefinition")),
+    ObjectKind(
+        "project",
+        "projects",
+        "installation",
+        _build_apply_verb(Role.ADMIN, "api.users:ProjectDefinition") | _SUSPENSION_VERBS,
+        "Its tasks do not start.",
+    ),
+    ObjectKind("pool", "pools", "installation", _build_apply_verb(Role.ADMIN, "api.pools:PoolDefinition")),
     ObjectKind("trigger", "triggers", "project", _CONSUMER_VERBS, "Its events are queued.", needs_scheduler=True),
     ObjectKind(
         "source",
@@ -235,7 +248,6 @@ _KINDS = (
     ObjectKind("class", "classes", "installation", _SUSPENSION_VERBS, "Its tasks do not start."),
     ObjectKind("kind", "task-kinds", "installation", _SUSPENSION_VERBS, "Tasks of this kind do not start."),
     ObjectKind("owner", "owners", "installation", _SUSPENSION_VERBS, "The owner's tasks do not start."),
-    ObjectKind("project", "projects", "installation", _SUSPENSION_VERBS, "Its tasks do not start."),
     ObjectKind(
         "suspension", "suspensions", "installation", {"list": Operation(Role.VIEWER, "[api.admin:SuspensionView]")}
     ),
@@ -270,6 +282,8 @@ _LIST_COMMANDS = {
     "kind": "warrener workers",
     "class": "warrener admin get policy",
     "owner": "warrener admin users",
+    "user": "warrener admin users",
+    "pool": "warrener admin pools",
     "project": "warrener admin projects",
 }
 """The commands that show the kinds without the verb `get`."""

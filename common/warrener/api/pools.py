@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from pydantic import Field
+import re
+from typing import Annotated, Literal
+
+from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.api.base import RequestModel, ResponseList, ResponseModel
 from warrener.core.field_types import Int64, LongString, UtcDatetime
@@ -38,19 +41,29 @@ class WorkerPoolChangeResponse(WorkerPoolView):
     )
 
 
-class AddWorkerPoolRequest(RequestModel):
-    """A request to create a worker pool."""
-
-    name: str = Field(pattern=f"^{POOL_NAME_PATTERN}$")
-    projects: list[ProjectText] | None = Field(max_length=_MAX_PROJECTS, description=_PROJECTS_DESCRIPTION)
-    requires_containers: bool = False
+def _validate_pool_name(name: str) -> str:
+    if not re.fullmatch(POOL_NAME_PATTERN, name):
+        raise ValueError("a pool name has up to 32 characters of a-z and 0-9, with _ or - between them")
+    return name
 
 
-class UpdateWorkerPoolRequest(RequestModel):
-    """A request to change a worker pool. Omitted fields keep their values."""
+def _parse_projects(value: object) -> object:
+    if value != "all" and not isinstance(value, list):
+        raise ValueError("expected a list of projects, such as [genomics], or `all`")
+    return None if value == "all" else value
 
-    projects: list[ProjectText] | None = Field(None, max_length=_MAX_PROJECTS, description=_PROJECTS_DESCRIPTION)
-    requires_containers: bool | None = None
+
+PoolName = Annotated[str, AfterValidator(_validate_pool_name)]
+
+
+class PoolDefinition(RequestModel):
+    """A worker pool in the section `pools` of a file."""
+
+    projects: Annotated[
+        Annotated[list[ProjectText], Field(max_length=_MAX_PROJECTS)] | None,
+        BeforeValidator(_parse_projects, json_schema_input_type=list[str] | Literal["all"]),
+    ] = Field(description="The projects that it serves. For the pool `default`, `all` means those that no pool lists.")
+    require_containers: bool = Field(default=False, description="Whether all its jobs must run in containers.")
 
 
 class RotateWorkerPoolRequest(RequestModel):

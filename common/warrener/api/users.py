@@ -5,15 +5,18 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from warrener.api.base import RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.api.pools import PoolDefinition, PoolName
 from warrener.core.durations import parse_duration
-from warrener.core.field_types import LongString, SanitizeForStorage, UtcDatetime
+from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
+from warrener.core.sizes import parse_size
 from warrener.core.users import DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, MemberKind, Role, is_user_name
 from warrener.messages.base import ProjectText
 
 MAX_TOKEN_LIFETIME = timedelta(days=366)
+MAX_MEMBERS = 10_000
 
 
 def _validate_user_name(name: str) -> str:
@@ -28,6 +31,11 @@ def _validate_lifetime(text: str) -> str:
     return text
 
 
+def _parse_size(value: object) -> object:
+    return parse_size(value) if isinstance(value, str) else value
+
+
+MemberRole = Literal["viewer", "submitter", "maintainer"]
 UserName = Annotated[str, AfterValidator(_validate_user_name)]
 SingleLineText = Annotated[str, Field(max_length=255, pattern=r"^[^\x00-\x1f\x7f]*$"), SanitizeForStorage]
 
@@ -56,11 +64,7 @@ class SetDefaultProjectRequest(RequestModel):
 class UpdateUserRequest(RequestModel):
     """A request to change a user. Omitted fields keep their values."""
 
-    is_admin: bool | None = None
     default_project: ProjectText | None = Field(default=None, description="The project of requests that name none.")
-    can_impersonate: bool | None = Field(
-        default=None, description="Whether a service account may submit as any user, with that user's cluster account."
-    )
     is_disabled: bool | None = Field(default=None, description="Disabling a user also revokes all tokens and sessions.")
     oidc_issuer: SingleLineText | None = Field(default=None, min_length=1, description="The OIDC provider's URL.")
     oidc_subject: SingleLineText | None = Field(default=None, min_length=1, description="The user's `sub` claim there.")
@@ -72,11 +76,20 @@ class UpdateUserRequest(RequestModel):
         return self
 
 
-class CreateUserRequest(UpdateUserRequest):
-    """A request to add a user."""
+class UserDefinition(RequestModel):
+    """A user in the section `users` of a file."""
 
-    name: UserName
-    is_service_account: bool = Field(default=False, description="Whether it may submit on behalf of its own users.")
+    admin: bool = Field(default=False, description="Whether the user may do everything, in every project.")
+    service_account: bool = Field(default=False, description="Whether it may submit on behalf of its own users.")
+    impersonate: bool = Field(
+        default=False, description="Whether a service account may submit as any user, with that user's cluster account."
+    )
+
+    @model_validator(mode="after")
+    def _validate_impersonation(self) -> Self:
+        if self.impersonate and not self.service_account:
+            raise ValueError("only a service account can impersonate users; add `service_account: true`")
+        return self
 
 
 class UserView(ResponseModel):
@@ -122,11 +135,38 @@ class NewTokenView(TokenView):
     token: LongString = Field(repr=False, description="The secret. It is not stored, and cannot be shown again.")
 
 
-class CreateProjectRequest(RequestModel):
-    """A request to add a project."""
+class ProjectQuotas(RequestModel):
+    """What a project may use before it gets no new runs. Null means no limit."""
 
-    name: ProjectText
+    active_runs: int | None = Field(
+        default=10_000, ge=0, le=10**9, strict=True, description="The number of unfinished runs, without child runs."
+    )
+    storage: Annotated[int, Field(ge=0, le=10**18, strict=True), BeforeValidator(_parse_size)] | None = Field(
+        default=10**12, description="The size of its stored files, in bytes or as in `500GB`."
+    )
+
+
+class ProjectDefinition(RequestModel):
+    """A project in the section `projects` of a file."""
+
     description: SingleLineText = ""
+    members: dict[UserName, MemberRole] = Field(default={}, max_length=MAX_MEMBERS, description="The roles of users.")
+    groups: dict[SingleLineText, MemberRole] = Field(
+        default={}, max_length=MAX_MEMBERS, description="The roles of the OIDC provider's groups."
+    )
+    keep_other_members: bool = Field(
+        default=False, description="Whether users and groups that the definition does not name keep their roles."
+    )
+    quotas: ProjectQuotas = Field(default_factory=ProjectQuotas)
+    max_priority: int = Field(default=7, ge=0, le=9, strict=True, description="The highest priority of submitters.")
+
+
+class ProjectSections(RequestModel):
+    """The sections of a file that define who may use which projects and workers."""
+
+    users: dict[UserName, UserDefinition] = Field(default={})
+    projects: dict[ProjectText, ProjectDefinition] = Field(default={})
+    pools: dict[PoolName, PoolDefinition] = Field(default={})
 
 
 class ProjectView(ResponseModel):
@@ -135,12 +175,16 @@ class ProjectView(ResponseModel):
     name: LongString
     description: LongString
     role: Role = Field(description="The caller's role in it.")
+    max_priority: Int64 | None = Field(default=None, description="The highest priority of submitters.")
+    max_active_runs: Int64 | None = None
+    max_stored_bytes: Int64 | None = None
+    stored_bytes: Int64 = Field(default=0, description="The size of its files when they were last measured.")
 
 
 class SetMemberRequest(RequestModel):
     """A request to give a user or a group a role in a project."""
 
-    role: Literal["viewer", "submitter", "maintainer"]
+    role: MemberRole
 
 
 class ProjectMemberView(ResponseModel):

@@ -511,7 +511,7 @@ api_tokens = _build_table(
     Index("api_tokens_user", "user"),
 )
 
-projects = _build_table("projects", ProjectRow, ["name"])
+projects = _build_table("projects", ProjectRow, ["name"], int_type=BigInteger)
 
 project_members = _build_table(
     "project_members", ProjectMemberRow, ["project", "kind", "name"], Index("project_members_name", "kind", "name")

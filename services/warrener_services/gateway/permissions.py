@@ -176,8 +176,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/members": VIEW_SHARED,
     "GET /api/v1/scaling-groups": ADMIN,
     "GET /api/v1/pools": ADMIN,
-    "POST /api/v1/pools": ADMIN,
-    "POST /api/v1/pools/{name}/update": ADMIN,
     "POST /api/v1/pools/{name}/rotate": ADMIN,
     "POST /api/v1/pools/{name}/revoke": ADMIN,
     # The installation
@@ -198,9 +196,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/projects/{project}/members": VIEW_PROJECT,
     "PUT /api/v1/projects/{project}/members/{kind}/{name}": MAINTAIN_PROJECT,
     "DELETE /api/v1/projects/{project}/members/{kind}/{name}": MAINTAIN_PROJECT,
-    "POST /api/v1/projects": ADMIN,
     "GET /api/v1/users": ADMIN,
-    "POST /api/v1/users": ADMIN,
     "PATCH /api/v1/users/{name}": ADMIN,
     "GET /api/v1/login": PUBLIC,
     "POST /api/v1/login": PUBLIC,

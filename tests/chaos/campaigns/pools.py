@@ -52,20 +52,22 @@ class _PoolCampaign(TrialRecorder):
     keys_by_run: dict[str, str] = field(default_factory=dict)
 
     def run_command(self, *args: str) -> subprocess.CompletedProcess[str]:
-        """Run `warrener admin pools`, and append its output to `commands.log`."""
+        """Run `warrener admin`, and append its output to `commands.log`."""
         command, env = (
-            [sys.executable, "-m", "warrener", "admin", "pools", *args],
+            [sys.executable, "-m", "warrener", "admin", *args],
             os.environ | self.installation.settings,
         )
         done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
         with (self.installation.directory / "commands.log").open("a") as log:
-            log.write(f"$ warrener admin pools {' '.join(args)}\n{done.stdout}{done.stderr}")
+            log.write(f"$ warrener admin {' '.join(args)}\n{done.stdout}{done.stderr}")
         if done.returncode:
             raise ServerError(done.stderr)
         return done
 
     def add_pool(self, pool: str) -> None:
-        self.start_workers(pool, self.run_command("add", pool, "--project", pool, "--project", "shared"))
+        self.run_command("set", f"pool/{pool}", f"projects=[{pool}, shared]")
+        self.start_workers(pool, self.run_command("pools", "rotate", pool))
+        self.run_command("pools", "rotate", pool, "--finish")
 
     def start_workers(self, pool: str, printed: subprocess.CompletedProcess[str]) -> None:
         """Import the user that a command has printed, and restart the pool's workers with its URL."""
@@ -113,22 +115,22 @@ class _PoolCampaign(TrialRecorder):
 
     async def rotate(self) -> None:
         trial = self.begin_trial("rotation", "lab")
-        await asyncio.to_thread(lambda: self.start_workers("lab", self.run_command("rotate", "lab")))
+        await asyncio.to_thread(lambda: self.start_workers("lab", self.run_command("pools", "rotate", "lab")))
         await self.wait_for_results("lab")
-        await asyncio.to_thread(lambda: self.delete_user(self.run_command("rotate", "lab", "--finish")))
+        await asyncio.to_thread(lambda: self.delete_user(self.run_command("pools", "rotate", "lab", "--finish")))
         await self.wait_for_results("lab")
         self.end_trial("rotation", "lab", trial)
 
     async def revoke(self) -> None:
         """Revoke the pool, and check that its workers achieve nothing although they are still connected."""
         trial = self.begin_trial("revocation", "lab")
-        printed = await asyncio.to_thread(self.run_command, "revoke", "lab")
+        printed = await asyncio.to_thread(self.run_command, "pools", "revoke", "lab")
         await self.wait_for_results("west")
         before = await self.count_results("lab.%")
         await self.wait_for_results("west", 10)
         if accepted := await self.count_results("lab.%") - before:
             self.record_violation(f"{accepted} results of a revoked pool were applied")
-        await asyncio.to_thread(self.run_command, "list")
+        await asyncio.to_thread(self.run_command, "pools", "list")
         await asyncio.to_thread(self.delete_user, printed)
         await asyncio.to_thread(self.add_pool, "lab")
         await self.wait_for_results("lab")

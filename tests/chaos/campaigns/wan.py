@@ -147,8 +147,8 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
         amqps.delay_s = https.delay_s = _DELAY_S
         client = await stack.enter_async_context(AsyncClient(gateway_url, token=_TOKEN))
         await wait_until(client.list_pools, ignore=(UnavailableError,), timeout_s=120)
-        pool = await client.add_pool("lab", [DEFAULT_PROJECT])
-        user = BrokerUser(pool.users[0], PASSWORD, get_pool_permissions(pool.name))
+        await client.apply({"pools": {"lab": {"projects": [DEFAULT_PROJECT]}}})
+        user = BrokerUser("pool.lab.1", PASSWORD, get_pool_permissions("lab"))
         stack.enter_context(fleet.rabbitmq.import_users(json.dumps(build_definitions("/", [user]))))
         site_settings = {
             "WARRENER_STATE": str(directory / "remote"),

@@ -14,6 +14,9 @@ from warrener.client.async_client import AsyncClient
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError, NotFoundError
 
 DEFINITIONS: dict[str, list[Any]] = {
+    "user": [{}, {"admin": True}],
+    "project": [{"groups": {"/lab/staff": "viewer"}}, {"quotas": {"storage": "5TB"}}, {"max_priority": 9}],
+    "pool": [{"projects": "all"}, {"projects": []}, {"projects": ["default"], "require_containers": True}],
     "source": [{"map": {"signal": "a"}}, {"map": {"signal": "b"}, "expire": "1d"}],
     "subscription": [{}, {"topics": "runs"}],
     "target": [{}, {"max": {"cpus": 8}}],
@@ -31,7 +34,8 @@ def _skip_delay(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def read_everything(client: AsyncClient) -> list[Any]:
-    return [await client.get(kind.plural) for kind in list_kinds("apply")]
+    lists = [await client.list_users(), await client.list_projects(), await client.list_pools()]
+    return lists + [await client.get(kind.plural) for kind in list_kinds("apply") if "get" in kind.operations]
 
 
 async def test_sequence_of_files_behaves_like_updates_of_a_dictionary(client: AsyncClient) -> None:
@@ -56,7 +60,7 @@ async def test_sequence_of_files_behaves_like_updates_of_a_dictionary(client: As
         assert {change.outcome for change in (await client.apply(file)).changes} == {"unchanged"}
         assert await read_everything(client) == after
 
-    for key in sorted(stored.keys() - {"policy"}):
+    for key in sorted(key for key in stored if not key.startswith(("policy", "user", "project", "pool"))):
         await client.get(key)
         await client.delete(key)
         with pytest.raises(NotFoundError):
@@ -81,3 +85,26 @@ async def test_pause_for_one_project_is_not_widened_to_all(client: AsyncClient) 
     with pytest.raises(InvalidRequestError):
         await client.pause("workflow/nightly", project="lab")
     assert await client.get("suspensions") == []
+
+
+async def test_file_replaces_members_and_reports_what_it_omits(client: AsyncClient) -> None:
+    lab = {"members": {"bob": "maintainer", "eve": "submitter"}, "groups": {"bob": "viewer"}}
+    first = {"users": {"ada": {"admin": True}}, "pools": {"old": {"projects": ["old"]}}}
+    await client.apply(first | {"projects": {"lab": lab, "old": lab, "open": lab}})
+    await client.update_user("eve", is_disabled=True)
+
+    projects = {"lab": {"members": {"bob": "viewer"}}, "open": {"keep_other_members": True}}
+    applied = await client.apply({"users": {"eve": {}}, "projects": projects})
+
+    events = await client.list_audit_events()
+    assert any(one.project == "lab" and "- members.eve" in one.format_detail() for one in events)
+    assert [text.split()[0] for text in applied.omitted] == ["user/ada", "project/old", "pool/old"]
+    assert [(one.name, one.role) for one in await client.list_project_members("lab")] == [("bob", "viewer")]
+    assert [len(await client.list_project_members(name)) for name in ("old", "open")] == [3, 3]
+    users = [(one.name, one.default_project, one.is_disabled) for one in await client.list_users()]
+    assert users == [("ada", None, False), ("bob", "lab", False), ("eve", "lab", True)]
+
+
+async def test_misspelled_project_of_a_pool_is_rejected(client: AsyncClient) -> None:
+    with pytest.raises(InvalidWorkflowError, match=r"pools\.lab\.projects\[0\]: .*genomics"):
+        await client.apply({"projects": {"genomics": {}}, "pools": {"lab": {"projects": ["genomcs"]}}})

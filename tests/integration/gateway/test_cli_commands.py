@@ -215,7 +215,7 @@ async def test_pause_of_a_mistyped_name_suggests_the_known_one(
     run_cli: CliInvoker, client: AsyncClient, known: str
 ) -> None:
     await client.deploy({"workflow": "nightly", "tasks": {"a": {"shell": "true"}}})
-    await client.create_user("adele")
+    await client.apply({"users": {"adele": {}}})
     assert f"did you mean '{re.split('[/:]', known)[-1]}'" in (await run_cli("pause", f"{known}x")).stderr
     assert (await run_cli("pause", known)).stderr == ""
 
@@ -252,30 +252,22 @@ async def test_pool_accepts_only_its_current_broker_users(
         pools = await store.read(lambda tx: tx.pools.load())
         return [n for n in range(5) if pools.get_user_pool(f"pool.lab.{n}", "service") == "lab"]
 
-    assert "needs RabbitMQ" in str((await run_cli("admin", "pools", "add", "lab", "--project", "a")).exception)
-    added = await run_cli("admin", "pools", "add", "lab", "--project", "a", *broker)
-    (password,) = re.findall(r"'amqps://pool\.lab\.1:(.{43})@one,two/a%2Fb\?queues=quorum'", added.stderr)
+    await run_cli("admin", "set", "pool/lab", "projects=[a]")
+    assert "needs RabbitMQ" in str((await run_cli("admin", "pools", "rotate", "lab")).exception)
+    added = await run_cli("admin", "pools", "rotate", "lab", *broker)
+    (password,) = re.findall(r"'amqps://pool\.lab\.2:(.{43})@one,two/a%2Fb\?queues=quorum'", added.stderr)
     assert password not in added.stdout
     (permissions,) = parse_json_output(added)["permissions"]
-    assert (permissions["user"], permissions["vhost"], permissions["configure"]) == ("pool.lab.1", "a/b", "^$")
-    assert "already exists" in str((await run_cli("admin", "pools", "add", "lab", "--all-projects", *broker)).exception)
-    assert (
-        "serves a. Containers are required"
-        in (await run_cli("admin", "pools", "update", "lab", "--require-containers")).stdout
-    )
-    assert (
-        "all projects. Containers are required"
-        in (await run_cli("admin", "pools", "update", "lab", "--all-projects")).stdout
-    )
-    await run_cli("admin", "pools", "rotate", "lab", *broker)
+    assert (permissions["user"], permissions["vhost"], permissions["configure"]) == ("pool.lab.2", "a/b", "^$")
     assert await list_accepted() == [1, 2]
     assert "rotating" in (await run_cli("admin", "pools", "list")).stdout
     assert "delete_user pool.lab.1" in (await run_cli("admin", "pools", "rotate", "lab", "--finish")).stdout
     assert await list_accepted() == [2]
     assert "delete_user pool.lab.2" in (await run_cli("admin", "pools", "revoke", "lab")).stdout
-    assert "is revoked" in str((await run_cli("admin", "pools", "rotate", "lab", *broker)).exception)
+    assert "is revoked" in str((await run_cli("admin", "pools", "rotate", "lab", "--finish")).exception)
+    assert "stays revoked" in (await run_cli("admin", "set", "pool/lab", "projects=all")).stderr
     assert await list_accepted() == []
-    await run_cli("admin", "pools", "add", "lab", "--project", "a", *broker)
+    await run_cli("admin", "pools", "rotate", "lab", *broker)
     assert await list_accepted() == [3]
 
 

@@ -93,7 +93,7 @@ class TestGatewayStore(ContentStoreTestSuite):
 
     @pytest.fixture
     async def database(self, client: AsyncClient, settings: Settings) -> AsyncIterator[Store]:
-        await client.create_project("other")
+        await client.apply({"projects": {"other": {}}})
         async with open_store(settings.store_url) as opened:
             yield opened
 
@@ -190,7 +190,7 @@ async def test_wrong_upload_does_not_block_the_right_one(
 async def test_unsafe_or_incomplete_manifest_is_rejected_by_name(
     client: AsyncClient, raw: httpx.AsyncClient, entry: list[Any], problem: str
 ) -> None:
-    await client.create_project("other")
+    await client.apply({"projects": {"other": {}}})
     await client.upload(Upload.from_contents({"x": DATA}), project="other")
     await send_chunk(raw, manifest := json.dumps([entry]).encode(), 0, len(manifest))
     digest = hashlib.sha256(manifest).hexdigest()
@@ -204,7 +204,7 @@ async def test_quota_counts_each_content_of_a_project_once(tmp_path: Path) -> No
         await client.upload(Upload.from_contents({"a": DATA, "b": DATA}))
         with pytest.raises(ConflictError, match=r"quota for uploads of the project default.*WARRENER_UPLOAD_QUOTA"):
             await client.upload(more := Upload.from_contents({"c": DATA[1:]}))
-        await client.create_project("other")
+        await client.apply({"projects": {"other": {}}})
         await client.upload(more, project="other")
 
 

@@ -264,9 +264,7 @@ class Installation(ExitStack):
         }
         self._start_server()
         self._client_env = {"WARRENER_GATEWAY": url, "WARRENER_TOKEN": admin_token}
-        self._call("admin", "projects", "add", "lab")
-        self._call("admin", "users", "add", "ada")
-        self._call("admin", "projects", "set-member", "lab", "ada", "submitter")
+        self._call("admin", "set", "project/lab", "members={ada: submitter}")
         created = self._call("auth", "tokens", "create", "laptop", "--user", "ada", "--json")
         self._client_env["WARRENER_TOKEN"] = json.JSONDecoder().raw_decode(created, created.index("{"))[0]["token"]
 

@@ -21,7 +21,6 @@ WITHOUT_JSON = {
     "down": "only stops a process",
     "runs provenance": "both of its formats are JSON",
     "runs report": "it writes HTML",
-    "admin pools add": "it always prints JSON for RabbitMQ",
     "admin pools rotate": "it prints JSON for RabbitMQ",
     "up": "it runs services",
     "auth login": "it is interactive",

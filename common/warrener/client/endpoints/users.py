@@ -44,12 +44,6 @@ class UserApi(ClientApiBase):
 
         return await self._get(list[UserView], "/users", after=after)
 
-    async def create_user(self, /, name: str, **fields: Any) -> UserView:
-        """Add a user, with further `fields` of `CreateUserRequest`. Raise `ConflictError` if the name is taken."""
-        from warrener.api.users import UserView
-
-        return await self._post(UserView, "/users", {"name": name, **fields}, idempotent=False)
-
     async def update_user(self, /, name: str, **fields: Any) -> UserView:
         """Change a user. The `fields` are those of `UpdateUserRequest`, such as `is_disabled`."""
         from warrener.api.users import UserView
@@ -93,12 +87,6 @@ class UserApi(ClientApiBase):
         from warrener.api.users import ProjectView
 
         return await self._get(list[ProjectView], "/projects")
-
-    async def create_project(self, name: str, *, description: str = "") -> ProjectView:
-        """Add a project. Raise `ConflictError` if it exists."""
-        from warrener.api.users import ProjectView
-
-        return await self._post(ProjectView, "/projects", {"name": name, "description": description}, idempotent=False)
 
     async def list_project_members(self, project: str) -> list[ProjectMemberView]:
         """List the groups and the users that have a role in a project."""

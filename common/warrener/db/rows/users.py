@@ -75,10 +75,21 @@ class ApiTokenRow:
 
 @dataclass(frozen=True, slots=True)
 class ProjectRow:
-    """A project that an administrator has added. The project `default` exists without a row."""
+    """A project that an administrator has added. The project `default` exists without a row.
+
+    Attributes:
+        max_priority: The highest priority of submitters. Like the quotas, it is `None` if there is no limit.
+        max_active_runs: The quota of unfinished runs.
+        max_stored_bytes: The quota of stored files.
+        stored_bytes: The size of the stored files when they were last measured.
+    """
 
     name: str
     description: str = ""
+    max_priority: int | None = None
+    max_active_runs: int | None = None
+    max_stored_bytes: int | None = None
+    stored_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,6 +45,8 @@ _GET_EPILOG = f"""
 """
 _APPLY_EPILOG = r"""
 [bold]A file, site.yaml. Each section is optional.[/bold]
+  projects:
+    genomics: {members: {bob: submitter}}
   targets:
     hpc: {max: {cpus: 64}}
   limits:
@@ -149,6 +151,8 @@ def apply(
                 [f"{name}:{line}: {problem}" if line else problem for line, problem in located]
             ) from error
     _print_applied(applied, as_json=as_json)
+    for text in applied.omitted:
+        print_stderr(f"warning: {text}")
 
 
 def _find_line(problem: str, lines: Mapping[str, int]) -> int:

@@ -1,15 +1,14 @@
-"""`warrener admin pools`: add, list, update, rotate and revoke worker pools."""
+"""`warrener admin pools`: list, rotate and revoke worker pools."""
 
 from __future__ import annotations
 
 import secrets
 import shlex
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated
 from urllib.parse import SplitResult, unquote
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
 from warrener.core.pools import DEFAULT_POOL
 from warrener_services.cli.broker_users import parse_broker_address
 from warrener_services.cli.command_groups import create_group
@@ -28,16 +27,13 @@ if TYPE_CHECKING:
 
 _EPILOG = """\
 The workers of a pool share one broker user, and receive only the work of the pool's projects.
+Define pools with `warrener admin apply`.
 
 [bold]Examples[/bold]
-  warrener admin pools add lab --project genomics > lab.json
+  warrener admin pools rotate lab > lab.json
   warrener admin pools revoke lab
 """
 _PoolArgument = Annotated[str, typer.Argument(metavar="POOL", help="The name of the pool.")]
-_ProjectsOption = Annotated[
-    list[str] | None, typer.Option("--project", metavar="NAME", help="A project that the pool serves. Repeatable.")
-]
-_AllProjectsOption = Annotated[bool, typer.Option("--all-projects", help="Serve every project.")]
 _BrokerOption = Annotated[
     str | None, typer.Option(metavar="URL", help="The broker's address for the workers. Default: WARRENER_BROKER.")
 ]
@@ -70,61 +66,6 @@ def list_pools(*, as_json: JsonOption = False) -> None:
 
 
 @pools.command()
-def add(
-    name: _PoolArgument,
-    *,
-    projects: _ProjectsOption = None,
-    all_projects: _AllProjectsOption = False,
-    require_containers: Annotated[
-        bool, typer.Option("--require-containers", help="Run jobs only in containers.")
-    ] = False,
-    broker: _BrokerOption = None,
-) -> None:
-    """Add a pool, and print its broker user for RabbitMQ to import.
-
-    The workers' broker URL, with its password, is printed once to stderr.
-
-    Example: warrener admin pools add lab --project genomics > lab.json
-    """
-    served = _parse_projects(projects, all_projects=all_projects)
-    if served is None:
-        raise InvalidRequestError("name the projects that the pool serves with --project, or use --all-projects")
-    address = parse_broker_address(broker)
-    with open_client() as client:
-        pool = client.add_pool(name, served, requires_containers=require_containers)
-    print_stderr(f"Added the pool {name}, which serves {_describe_projects(pool)}.")
-    _print_new_user(pool, address, "Start")
-
-
-@pools.command()
-def update(
-    name: _PoolArgument,
-    *,
-    projects: _ProjectsOption = None,
-    all_projects: _AllProjectsOption = False,
-    no_projects: Annotated[bool, typer.Option("--no-projects", help="Serve no project.")] = False,
-    require_containers: Annotated[bool | None, typer.Option(help="Whether to run jobs only in containers.")] = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Replace a pool's projects, or change whether it requires containers.
-
-    A project that no pool lists any more returns to the pool `default`, unless that has its own list.
-
-    Example: warrener admin pools update lab --project genomics --project imaging
-    """
-    served = _parse_projects(projects, all_projects=all_projects, no_projects=no_projects)
-    if served is None and require_containers is None:
-        raise InvalidRequestError("nothing to change; see `warrener admin pools update --help`")
-    with open_client() as client:
-        pool = client.update_pool(name, projects=served, requires_containers=require_containers)
-    verb = "is revoked, and lists" if pool.revoked_at else "serves"
-    containers = "required" if pool.requires_containers else "optional"
-    print_result(
-        pool, f"The pool {name} {verb} {_describe_projects(pool)}. Containers are {containers}.", as_json=as_json
-    )
-
-
-@pools.command()
 def rotate(
     name: _PoolArgument,
     *,
@@ -133,7 +74,7 @@ def rotate(
 ) -> None:
     """Give a pool a new broker user and password, without stopping its work.
 
-    The previous user stays valid until you run this command with --finish.
+    The previous user stays valid until you run this command with --finish. A revoked pool becomes active again.
 
     Example: warrener admin pools rotate lab > lab.json
     """
@@ -143,8 +84,8 @@ def rotate(
     if address is None:
         print_line(f"The pool {name} now accepts only the broker user {pool.users[0]}.{_describe_retired_users(pool)}")
         return
-    print_stderr(f"The pool {name} now also accepts the broker user {pool.users[0]}.")
-    _print_new_user(pool, address, "Restart")
+    print_stderr(f"The pool {name} now accepts the broker user {pool.users[0]}.")
+    _print_new_user(pool, address)
     print_stderr(f"3. When all of them have restarted, run:\n     warrener admin pools rotate {name} --finish")
 
 
@@ -161,16 +102,7 @@ def revoke(name: _PoolArgument, *, as_json: JsonOption = False) -> None:
     print_result(pool, f"The pool {name} is revoked.{_describe_retired_users(pool)}", as_json=as_json)
 
 
-def _parse_projects(
-    projects: list[str] | None, *, all_projects: bool, no_projects: bool = False
-) -> list[str] | Literal["all"] | None:
-    options = {"--project": projects, "--all-projects": all_projects, "--no-projects": no_projects}
-    if len(given := [option for option, value in options.items() if value]) > 1:
-        raise InvalidRequestError(f"{given[0]} cannot be combined with {given[1]}")
-    return "all" if all_projects else [] if no_projects else projects or None
-
-
-def _print_new_user(pool: WorkerPoolView, address: SplitResult, verb: str) -> None:
+def _print_new_user(pool: WorkerPoolView, address: SplitResult) -> None:
     """Generate the password of a pool's newest user, and print what the broker and the workers need."""
     from warrener.broker.permissions import BrokerUser, build_definitions, get_pool_permissions
 
@@ -179,7 +111,7 @@ def _print_new_user(pool: WorkerPoolView, address: SplitResult, verb: str) -> No
     url = address._replace(netloc=f"{user.name}:{user.password}@{address.netloc}").geturl()
     print_stderr("1. Save the JSON output in a file, and import it on the broker's host:")
     print_stderr(f"     rabbitmqctl import_definitions < {pool.name}.json")
-    print_stderr(f"2. {verb} the pool's workers with this setting. The password is not shown again.")
+    print_stderr("2. Start or restart the pool's workers with this setting. The password is not shown again.")
     print_stderr(f"     WARRENER_BROKER={shlex.quote(url)}")
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener.core.sizes import format_size
 from warrener.core.users import BUILT_IN_USER, DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, is_user_name
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_list, print_result, print_stderr
@@ -22,10 +23,6 @@ _ProjectArgument = Annotated[str, typer.Argument(metavar="PROJECT", help="The pr
 _MemberArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of the user or the group.")]
 _GroupOption = Annotated[bool, typer.Option("--group", help="NAME is a group of the OIDC provider.")]
 _UserOption = Annotated[str | None, typer.Option(metavar="NAME", help="Another user (admins only).")]
-_AdminOption = Annotated[bool | None, typer.Option("--admin/--no-admin", help="Allow everything.")]
-_ImpersonateOption = Annotated[
-    bool | None, typer.Option("--impersonate/--no-impersonate", help="Let a service account submit as any user.")
-]
 _IssuerOption = Annotated[str | None, typer.Option(metavar="URL", help="The user's OIDC provider.")]
 _SubjectOption = Annotated[str | None, typer.Option(metavar="ID", help="The user's ID at that provider.")]
 
@@ -154,10 +151,10 @@ def revoke_token(
 
 _PROJECTS_EPILOG = """
 [bold]Examples[/bold]
-  warrener admin projects add genomics
   warrener admin projects set-member genomics ada maintainer
   warrener admin projects set-member genomics lab-staff submitter --group
 
+Define projects with `warrener admin apply`.
 Select a project with --project, WARRENER_PROJECT, or `project` in warrener.toml.
 """
 
@@ -172,27 +169,24 @@ def list_projects(*, as_json: JsonOption = False) -> None:
     """
     with open_client() as client:
         found = client.list_projects()
-    rows = [(item.name, item.role, item.description) for item in found]
+    rows = [
+        (
+            item.name,
+            item.role,
+            *("any" if limit is None else f"{limit:,}" for limit in (item.max_priority, item.max_active_runs)),
+            "any"
+            if item.max_stored_bytes is None
+            else f"{format_size(item.stored_bytes)} of {format_size(item.max_stored_bytes)}",
+            item.description,
+        )
+        for item in found
+    ]
     empty = "You have no role in any project. Ask a maintainer to add you."
-    print_list(found, ("PROJECT", "YOUR ROLE", "DESCRIPTION"), rows, empty=empty, as_json=as_json)
-
-
-@projects.command("add")
-def add_project(
-    project: _ProjectArgument,
-    *,
-    description: Annotated[str, typer.Option(help="What the project is for.")] = "",
-    as_json: JsonOption = False,
-) -> None:
-    """Add a project (admins only).
-
-    Example: warrener admin projects add genomics
-    """
-    with open_client() as client:
-        view = client.create_project(project, description=description)
-    print_result(
-        view,
-        f"Added {project}. To add members: warrener admin projects set-member {project} NAME ROLE",
+    print_list(
+        found,
+        ("PROJECT", "YOUR ROLE", "MAX PRIORITY", "MAX RUNS", "STORAGE", "DESCRIPTION"),
+        rows,
+        empty=empty,
         as_json=as_json,
     )
 
@@ -244,7 +238,7 @@ def remove_member(
 _USERS_EPILOG = """
 [bold]Examples[/bold]
   warrener admin users bootstrap ada    # the first administrator
-  warrener admin users add portal --service-account
+  warrener admin set user/portal service_account=true
   warrener admin users update bob --disable
 """
 
@@ -269,47 +263,16 @@ def list_users(*, as_json: JsonOption = False) -> None:
         )
         for item in found
     ]
-    empty = "There are no users. To add one: warrener admin users add NAME"
+    empty = "There are no users. To add one: warrener admin set user/NAME"
     print_list(found, ("NAME", "KIND", "STATE", "PROJECT", "GROUPS"), rows, empty=empty, as_json=as_json)
-
-
-@users.command("add")
-def add_user(
-    name: _UserArgument,
-    *,
-    admin: _AdminOption = None,
-    service_account: Annotated[bool, typer.Option("--service-account", help="It submits for its own users.")] = False,
-    impersonate: _ImpersonateOption = None,
-    oidc_issuer: _IssuerOption = None,
-    oidc_subject: _SubjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Add a user or a service account.
-
-    Example: warrener admin users add bob
-    """
-    with open_client() as client:
-        view = client.create_user(
-            name,
-            is_admin=admin,
-            is_service_account=service_account,
-            can_impersonate=impersonate,
-            oidc_issuer=oidc_issuer,
-            oidc_subject=oidc_subject,
-        )
-    print_result(
-        view, f"Added {name}. To create a token: warrener auth tokens create NAME --user {name}", as_json=as_json
-    )
 
 
 @users.command("update")
 def update_user(
     name: _UserArgument,
     *,
-    admin: _AdminOption = None,
     default_project: Annotated[str | None, typer.Option(help="The project of requests that name none.")] = None,
     disable: Annotated[bool | None, typer.Option("--disable/--enable", help="Disabling revokes all tokens.")] = None,
-    impersonate: _ImpersonateOption = None,
     oidc_issuer: _IssuerOption = None,
     oidc_subject: _SubjectOption = None,
     as_json: JsonOption = False,
@@ -321,10 +284,8 @@ def update_user(
     with open_client() as client:
         view = client.update_user(
             name,
-            is_admin=admin,
             is_disabled=disable,
             default_project=default_project,
-            can_impersonate=impersonate,
             oidc_issuer=oidc_issuer,
             oidc_subject=oidc_subject,
         )

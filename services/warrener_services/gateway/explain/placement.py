@@ -185,7 +185,7 @@ class PlacementExplainer:
         return Explanation(
             f"No worker pool serves project {project}",
             f"no worker pool serves its project {project}{cause}; "
-            f"ask an administrator to run `warrener admin pools add POOL --project {project}`",
+            "ask an administrator to list it under `pools`, or to restore its pool with `warrener admin pools rotate`",
         )
 
     def describe_pools(self, task: TaskRow) -> str:

@@ -4,6 +4,16 @@
 are imported. `gateway/routes/kinds.py` turns these functions into REST routes.
 """
 
-from warrener_services.gateway.kinds import circuits, dead_letters, events, limits, runs, settings, suspensions, targets
+from warrener_services.gateway.kinds import (
+    circuits,
+    dead_letters,
+    events,
+    limits,
+    projects,
+    runs,
+    settings,
+    suspensions,
+    targets,
+)
 
-__all__ = ["circuits", "dead_letters", "events", "limits", "runs", "settings", "suspensions", "targets"]
+__all__ = ["circuits", "dead_letters", "events", "limits", "projects", "runs", "settings", "suspensions", "targets"]

@@ -55,6 +55,7 @@ async def apply_file(gateway: GatewayContext, request: ApplyRequest) -> ApplyRes
         except InvalidWorkflowError as error:
             problems += error.problems
 
+    omitted = [text for one in sections if one.describe_omitted for text in await gateway.read(one.describe_omitted)]
     write = partial(_write_sections, sections, problems, is_dry_run=request.dry_run)
     try:
         results = await gateway.write_journal(write)  # The journal's lock also orders concurrent requests.
@@ -67,7 +68,9 @@ async def apply_file(gateway: GatewayContext, request: ApplyRequest) -> ApplyRes
         for section, changes in zip(sections, results, strict=True):
             if section.finish is not None:
                 await section.finish(changes)
-    return ApplyResponse(changes=[change for changes in results for change in changes], dry_run=request.dry_run)
+    return ApplyResponse(
+        changes=[change for changes in results for change in changes], omitted=omitted, dry_run=request.dry_run
+    )
 
 
 def _write_sections(

@@ -18,6 +18,7 @@ from warrener.core.validation_messages import (
     convert_validation_error,
     format_problems,
 )
+from warrener.db.base import Transaction
 from warrener.events.journal import EventJournal
 from warrener.workflows.targets_config import diff_configs
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
@@ -58,10 +59,12 @@ class PreparedSection(NamedTuple):
         write: Stores the objects, or raises `InvalidWorkflowError`. The transaction is rolled back in a dry run or if
             another section is invalid, so this function must change nothing else.
         finish: Is called after the commit with the result of `write`, to which it may add warnings.
+        describe_omitted: Returns a sentence for each existing object that the file could be expected to name.
     """
 
     write: Callable[[EventJournal], list[ObjectChange]]
     finish: Callable[[list[ObjectChange]], Awaitable[None]] | None = None
+    describe_omitted: Callable[[Transaction], list[str]] | None = None
 
 
 HANDLERS: dict[tuple[str, Verb], Callable[..., Awaitable[Any]]] = {}

@@ -43,7 +43,7 @@ _PAYLOAD_PATHS = (f"{API_PREFIX}/hooks/", f"{API_PREFIX}/callbacks/")
 """The paths whose bodies are data of other systems, in which any field may be a secret."""
 _RECORDED_FIELDS = (
     "name", "user", "owner", "role", "project", "projects", "dataset", "task", "tasks", "dry_run", "finish",
-    "is_admin", "is_service_account", "can_impersonate", "is_disabled", "oidc_subject", "requires_containers",
+    "admin", "service_account", "impersonate", "is_disabled", "oidc_subject", "require_containers",
     "default_project",
 )  # fmt: skip
 _LIST_FIELDS = ("projects", "tasks")

@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 
 from cachetools import LRUCache
 
-from warrener.core.errors import UnavailableError
+from warrener.core.errors import ForbiddenError, UnavailableError
 from warrener.core.users import BUILT_IN_USER, Role, hash_token
 from warrener.db.base import Transaction
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
@@ -35,6 +35,13 @@ _MAX_CACHED_TOKENS = 10_000
 T = TypeVar("T")
 CallerLookup = Callable[[], Awaitable[ApiCaller | None]]
 """Returns the caller that a request's credential authenticates now, or `None` if it is no longer valid."""
+
+
+def confirm_caller(tx: Transaction, caller: ApiCaller, now: datetime) -> None:
+    """Check a caller who changes access without the cache, in whose lifetime they could undo their own removal."""
+    current = load_caller(tx, caller.user, caller.token_id, now)
+    if current is None or not current.includes(caller):
+        raise ForbiddenError("your token or one of your roles has just been revoked; see `warrener auth whoami`")
 
 
 def load_caller(tx: Transaction, user_name: str, token_id: str | None, now: datetime) -> ApiCaller | None:

@@ -143,7 +143,8 @@ def _create_user(tx: Transaction, identity: Identity, now: datetime) -> UserRow:
     if not is_user_name(name):
         raise LoginRejectedError(
             f"The identity provider has sent no usable user name (got {identity.name[:100]!r}). Ask an administrator "
-            f"to check WARRENER_OIDC_USERNAME_CLAIM, or to run: warrener admin users add NAME {options}"
+            f"to check WARRENER_OIDC_USERNAME_CLAIM, or to add a user and run: "
+            f"warrener admin users update NAME {options}"
         )
     tx.users.add(UserRow(name, now, oidc_issuer=identity.issuer, oidc_subject=identity.subject))
     # This also finds the user if a simultaneous login at another gateway has won.

@@ -9,9 +9,8 @@ from fastapi import Path
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.users import (
-    CreateProjectRequest,
+    MAX_MEMBERS,
     CreateTokenRequest,
-    CreateUserRequest,
     IdentityView,
     NewTokenView,
     ProjectMemberView,
@@ -28,17 +27,16 @@ from warrener.core.durations import parse_duration
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
 from warrener.core.users import MAX_TOKENS_PER_USER, MemberKind, Role
 from warrener.db.base import Transaction
-from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
+from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, UserRow
 from warrener.db.user_changes import change_user
 from warrener.messages.base import ProjectText
 from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.callers import ApiCaller
-from warrener_services.gateway.middleware.users import CACHE_LIFETIME, load_caller
+from warrener_services.gateway.middleware.users import CACHE_LIFETIME, confirm_caller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 
 router = create_router(tags=["users and projects"])
 
-MAX_MEMBERS = 10_000
 _MemberNameParam = Annotated[SingleLineText, Path(min_length=1, description="The name of the user or the OIDC group.")]
 
 
@@ -55,7 +53,7 @@ async def set_default_project(request: SetDefaultProjectRequest, caller: CallerD
     _check_own_account(caller)
 
     def write(tx: Transaction) -> UserView:
-        _confirm_caller(tx, caller, gateway)
+        confirm_caller(tx, caller, gateway.clock.now())
         _check_project(tx, request.project, is_visible=caller.has_role(request.project, Role.VIEWER))
         tx.users.update(caller.user, default_project=request.project)
         return UserView.from_row(_get_user(tx, caller.user))
@@ -112,25 +110,12 @@ async def list_users(gateway: GatewayDep, after: SingleLineText = "") -> list[Us
     return [*map(UserView.from_row, await gateway.read(lambda tx: tx.users.list_page(after, MAX_PAGE_SIZE)))]
 
 
-@router.post("/users", status_code=201, summary="Add a user")
-async def create_user(request: CreateUserRequest, caller: CallerDep, gateway: GatewayDep) -> UserView:
-    """Add a user or a service account, without roles or tokens."""
-
-    def write(tx: Transaction) -> UserView:
-        _confirm_caller(tx, caller, gateway)
-        if not tx.users.add(UserRow(request.name, gateway.clock.now(), is_service_account=request.is_service_account)):
-            raise ConflictError(f"the user {request.name} already exists; `warrener admin users update` changes it")
-        return _update_user(tx, request.name, request)
-
-    return await gateway.write(write)
-
-
 @router.patch("/users/{name}", summary="Change or disable a user")
 async def update_user(name: UserName, request: UpdateUserRequest, caller: CallerDep, gateway: GatewayDep) -> UserView:
     """Change a user. Users are disabled instead of deleted, so that nobody inherits a name and its runs."""
 
     def write(tx: Transaction) -> UserView:
-        _confirm_caller(tx, caller, gateway)
+        confirm_caller(tx, caller, gateway.clock.now())
         return _update_user(tx, name, request)
 
     view = await gateway.write(write)
@@ -142,15 +127,14 @@ async def update_user(name: UserName, request: UpdateUserRequest, caller: Caller
 def _update_user(tx: Transaction, name: str, request: UpdateUserRequest) -> UserView:
     if request.default_project is not None:
         _check_project(tx, request.default_project)
-    if not _get_user(tx, name).is_service_account and request.can_impersonate:
-        raise InvalidRequestError(f"only a service account can impersonate users, and {name} is not one")
+    _get_user(tx, name)
     if request.oidc_issuer and request.oidc_subject:
         other = tx.users.find_by_oidc_identity(request.oidc_issuer, request.oidc_subject)
         if other is None:
             tx.users.update(name, oidc_groups="[]")
         elif other.name != name:
             raise ConflictError(f"this OIDC identity already belongs to the user {other.name}")
-    change_user(tx, name, **request.model_dump(include={*UpdateUserRequest.model_fields}, exclude_none=True))
+    change_user(tx, name, **request.model_dump(exclude_none=True))
     return UserView.from_row(_get_user(tx, name))
 
 
@@ -173,7 +157,7 @@ async def create_token(request: CreateTokenRequest, caller: CallerDep, gateway: 
     now, project, lifetime = gateway.clock.now(), request.project, parse_duration(request.lifetime)
 
     def write(tx: Transaction) -> NewTokenView:
-        _confirm_caller(tx, caller, gateway)
+        confirm_caller(tx, caller, gateway.clock.now())
         user = _get_user(tx, request.user or caller.user)
         if user.is_disabled:
             raise ConflictError(f"{user.name} is disabled; run `warrener admin users update {user.name} --enable`")
@@ -216,20 +200,6 @@ async def list_projects(caller: CallerDep, gateway: GatewayDep) -> list[ProjectV
     return [ProjectView.from_row(row, role=role) for row in rows if (role := caller.get_role(row.name))]
 
 
-@router.post("/projects", status_code=201, summary="Add a project")
-async def create_project(request: CreateProjectRequest, gateway: GatewayDep) -> ProjectView:
-    """Add a project without members."""
-    row = ProjectRow(request.name, request.description)
-
-    def write(tx: Transaction) -> None:
-        if tx.projects.get(row.name) is not None:
-            raise ConflictError(f"the project {row.name} already exists")
-        tx.projects.set(row)
-
-    await gateway.write(write)
-    return ProjectView.from_row(row, role=Role.ADMIN)
-
-
 @router.get("/projects/{project}/members", summary="List a project's members", name="list_project_members")
 async def list_members(project: ProjectText, gateway: GatewayDep) -> list[ProjectMemberView]:
     """List the groups and the users that have a role in a project."""
@@ -253,7 +223,7 @@ async def set_project_member(
     row = ProjectMemberRow(project, kind, name, request.role)
 
     def write(tx: Transaction) -> None:
-        _confirm_caller(tx, caller, gateway)
+        confirm_caller(tx, caller, gateway.clock.now())
         if sum((other.kind, other.name) != (kind, name) for other in _list_members(tx, project)) >= MAX_MEMBERS:
             raise ConflictError(f"{project} has too many members (limit: {MAX_MEMBERS:,}); use groups instead")
         if kind is MemberKind.USER:
@@ -273,7 +243,7 @@ async def remove_project_member(
     """Remove a user or a group from a project. Their runs continue, but their deployments start no new ones."""
 
     def write(tx: Transaction) -> ProjectMemberView:
-        _confirm_caller(tx, caller, gateway)
+        confirm_caller(tx, caller, gateway.clock.now())
         for row in _list_members(tx, project):
             if (row.kind, row.name) == (kind, name):
                 tx.projects.delete_member(project, kind, name)
@@ -281,13 +251,6 @@ async def remove_project_member(
         raise NotFoundError(f"the {kind} {name!r} is not a member; see `warrener admin projects members {project}`")
 
     return await gateway.write(write)
-
-
-def _confirm_caller(tx: Transaction, caller: ApiCaller, gateway: GatewayDep) -> None:
-    """Check a caller who changes access without the cache, in whose lifetime they could undo their own removal."""
-    current = load_caller(tx, caller.user, caller.token_id, gateway.clock.now())
-    if current is None or not current.includes(caller):
-        raise ForbiddenError("your token or one of your roles has just been revoked; see `warrener auth whoami`")
 
 
 def _get_user(tx: Transaction, name: str) -> UserRow:

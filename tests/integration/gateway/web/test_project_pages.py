@@ -115,7 +115,7 @@ async def test_viewers_of_one_live_page_get_their_own_renders(ui_server: UiServe
 
 async def test_workers_page_lists_pools_and_filters_by_them(ui_server: UiServer, headers: Headers) -> None:
     assert not (await ui_server.fetch("/workers")).select("[href*='view=pools']")
-    (await ui_server.http.post("/api/v1/pools", json={"name": "lab", "projects": ["north"]})).raise_for_status()
+    (await ui_server.http.put("/api/v1/pools/lab", json={"projects": ["north"]})).raise_for_status()
     (await ui_server.http.post("/api/v1/pools/lab/rotate", json={})).raise_for_status()
     cells = [cell.text.strip() for cell in (await ui_server.fetch("/workers?view=pools")).select("#pool-lab td")]
     assert cells == ["Rotating", "lab", "north", "pool.lab.2, pool.lab.1", "0", "0"]
