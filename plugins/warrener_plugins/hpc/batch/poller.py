@@ -477,7 +477,7 @@ class BatchJobPoller:
             attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
         if attempt.missing_since_s is None:  # The job list may be much older than the job, so its time does not count.
             attempt.missing_since_s = asyncio.get_running_loop().time()
-        if rows and await asyncio.to_thread(self._find_memory_kills, [attempt]):
+        if rows and attempt in await asyncio.to_thread(self._find_memory_kills, [attempt]):
             return _KILLED_STATES["memory"]
         if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
             self._queue.refresh_soon()
