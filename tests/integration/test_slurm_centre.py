@@ -242,7 +242,7 @@ async def test_suspended_time_does_not_count(slurm, user) -> None:
     await wait_until((user.directory / "started").exists)
     job_id = (await user.wait_for_status(job, "running")).job_id
     slurm.run("scontrol", "suspend", job_id)
-    assert await user.wait_for_status(job, "suspended") == ("suspended", "suspended by Slurm", job_id, "n1")
+    assert await user.wait_for_status(job, "suspended") == ("suspended", "suspended by Slurm", job_id, "n1", None)
     await asyncio.sleep(6)  # The suspension must outlast the timeout.
     (user.directory / "go").touch()
     slurm.run("scontrol", "resume", job_id)
