@@ -14,7 +14,8 @@ from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, make_batch_target
 from tests.support.waiting import wait_until
-from warrener.targets.base import Job, JobHandle, JobLost, JobResources, PilotConfig
+from warrener.core.pilots import PilotConfig
+from warrener.targets.base import Job, JobHandle, JobLost, JobResources
 from warrener_plugins.testing.targets import REF, read_output, start_job, wait_for_end
 
 WAITS = "touch started; until [ -e go ]; do sleep 0.1; done"
@@ -158,6 +159,16 @@ async def test_end_of_a_pilot_loses_only_its_running_jobs(cluster: Cluster, comm
     assert (await cluster.finish(running)).can_requeue
     assert await cluster.get_output(waiting) == "free"
     await wait_until(lambda: "PENDING" not in cluster.list_states())
+
+
+async def test_job_is_not_lost_with_the_files_of_its_pilot(cluster: Cluster) -> None:
+    job = await cluster.start(f"{WAITS}; echo done")
+    await wait_until((cluster.directory / "started").exists)
+    (cluster.directory / "site/pilots").rename(cluster.directory / "purged")
+    cluster.restart()
+    assert (await cluster.target.poll([job], 0))[job.ref].phase == "running"
+    (cluster.directory / "go").touch()
+    assert await cluster.get_output(job) == "done"
 
 
 async def test_projects_never_share_a_pilot(cluster: Cluster) -> None:

@@ -19,6 +19,7 @@ from tests.support.slurm_centre import run_centre
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
+from warrener.core.pilots import PilotConfig
 from warrener.core.shell_and_paths import build_script_command
 from warrener.targets.base import (
     AfterCommand,
@@ -28,7 +29,6 @@ from warrener.targets.base import (
     JobLost,
     JobPostponed,
     JobResources,
-    PilotConfig,
 )
 from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.targets import create_provider

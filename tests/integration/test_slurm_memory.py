@@ -17,7 +17,8 @@ import pytest
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
-from warrener.targets.base import Job, JobResources, PilotConfig
+from warrener.core.pilots import PilotConfig
+from warrener.targets.base import Job, JobResources
 from warrener_plugins.testing.targets import REF, start_job, wait_for_end
 
 TIMEOUTS = FAST_TIMEOUTS._replace(report_wait_s=60)

@@ -10,8 +10,8 @@ from functools import cache, partial
 from pathlib import Path
 
 from tests.support.servers.slurm import SlurmServer
+from warrener.core.pilots import PilotConfig
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
-from warrener.targets.base import PilotConfig
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_target import PilotTarget
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem

@@ -17,7 +17,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
 from pydantic import (
     AfterValidator,
@@ -35,6 +35,7 @@ from warrener.config.transport_security import check_url
 from warrener.core import system
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
+from warrener.core.pilots import PilotConfig
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
 from warrener.core.shell_and_paths import split_stage_roots
 from warrener.core.sizes import parse_size
@@ -43,9 +44,6 @@ from warrener.core.validation_messages import format_error_detail
 from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration
-
-if TYPE_CHECKING:
-    from warrener.targets.base import PilotConfig
 
 _HOST_PATTERN = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f]*:[0-9A-Fa-f:]+\])"
 _UI_LISTEN_URL = re.compile(rf"http://{_HOST_PATTERN}:(?P<port>[0-9]{{1,5}})")
@@ -212,7 +210,6 @@ class WorkerSettings(CommonSettings):
         if not (self.pilots and self.target_address.is_slurm):
             return None
         from warrener.config.pilots import parse_pilots
-        from warrener.targets.base import PilotConfig
 
         return PilotConfig(**fields) if (fields := parse_pilots(self.pilots)) else None
 

@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
-from warrener.targets.base import PilotConfig
+from warrener.core.pilots import PilotConfig
 from warrener.targets.local import LocalTarget
 from warrener_plugins.testing.targets import TargetTestbed, TargetTestSuite
 

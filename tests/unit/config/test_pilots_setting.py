@@ -10,7 +10,7 @@ from warrener.client.embedded import PilotsFlag, apply_target_flags, connect
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.targets.base import PilotConfig
+from warrener.core.pilots import PilotConfig
 from warrener_services.cli.launch.target_workers import get_target_name
 
 

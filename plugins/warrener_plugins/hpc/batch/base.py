@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
 
-from warrener.targets.base import Job, JobStatusUnknown, PilotConfig
+from warrener.core.pilots import PilotConfig
+from warrener.targets.base import Job, JobStatusUnknown
 from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.pilot_script import PilotSize
 

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId, TaskRef
+from warrener.core.pilots import PilotConfig
 from warrener.targets.base import (
     Job,
     JobActive,
@@ -29,7 +30,6 @@ from warrener.targets.base import (
     JobPostponed,
     JobResources,
     JobStatus,
-    PilotConfig,
     PilotUsage,
 )
 from warrener.targets.runner import read_text

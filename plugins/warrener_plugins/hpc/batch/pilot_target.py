@@ -35,6 +35,7 @@ import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.pilots import PilotConfig
 from warrener.core.sizes import format_binary_size
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.targets import attempt_dir as disk
@@ -49,7 +50,6 @@ from warrener.targets.base import (
     JobPostponed,
     JobStatus,
     JobStatusUnknown,
-    PilotConfig,
 )
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, PILOT_MEMORY_MESSAGE, read_text, remove_file
@@ -325,13 +325,16 @@ class PilotTarget(BatchTarget):
         usage = read_usage(pilot_dir) or attempt.state.pilot
         is_released = os.path.lexists(directory / "released")
         has_pilot = attempt.pilot in attempt.pool.pilots or pilot_dir.exists() if attempt.pilot else attempt.pool.pilots
-        if has_pilot and not is_released and files.end is None:
+        # Unless its end was just seen, a pilot's directory may have been purged while its runners go on.
+        if not is_released and files.end is None and (has_pilot or (not pilot_end and disk.is_running(directory))):
             return JobActive("running", "", job_id, node, usage)
         if (end := files.end or disk.read_exit_status(directory)) is None:
             errors = disk.read_runner_log_tail(directory)
             what, why = (
                 (f"its runner in the pilot {job_id} died", errors) if is_released else ("its pilot ended", pilot_end)
             )
+            with suppress(OSError):  # A later process then knows it too.
+                os.link(directory / "owner", directory / "released")
             return JobLost(f"{what}: {why}" if why else what, True, job_id, node, usage)
         if end.error == PILOT_MEMORY_MESSAGE:
             self._excluded_tasks.append(attempt.ref.task)
@@ -436,7 +439,7 @@ class PilotTarget(BatchTarget):
                 self._excluded_tasks += pilot.unfinished_tasks
             if end := await pool.update(pilot, state):
                 async with self._read_lock:
-                    await self._read(attempts, end)
+                    await self._read([it for it in attempts if it.pilot in ("", pilot.handle.ref.file_name)], end)
         if pool.get_error():
             async with self._read_lock:
                 await self._read(attempts)

@@ -28,6 +28,7 @@ _SHIPPED_MODULES = {
         "core/errors.py",
         "core/doctor_findings.py",
         "core/ids.py",
+        "core/pilots.py",
         "core/redaction.py",
         "core/shell_and_paths.py",
         "core/sizes.py",

@@ -21,6 +21,7 @@ from typing import Any
 
 from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.pilots import PilotConfig
 from warrener.files.base import AbsoluteInputs
 from warrener.files.digests import DigestCache, lock
 from warrener.files.local_access import LocalAccess
@@ -30,7 +31,7 @@ from warrener.fs.safe_io import open_directory, open_regular_file, write_atomica
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, register_owner, survey_site
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
-from warrener.targets.base import JobHandle, JobPostponed, PilotConfig
+from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.interactive import offer_through_pipe, run_interactively
 from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
