@@ -180,3 +180,25 @@ def test_shared_server_deletes_old_uploads_and_contents(server: str, expected: t
         assert [(it["jobs"], it["cpu_s"] > 0, it["stored_bytes"] > 0) for it in usage["rows"] if it["owner"]] == [
             (6, True, True)
         ]
+
+
+@pytest.mark.slow
+def test_project_over_its_storage_quota_gets_no_runs_until_it_is_cleaned() -> None:
+    def warrener(*arguments: str) -> str:
+        (command := installation.start(arguments, root)).wait()
+        return command.output
+
+    def run(size_bytes: int) -> str:
+        tasks = {"a": {"shell": f"head -c {size_bytes} /dev/urandom > a.bin", "outputs": ["a.bin"]}}
+        (root / "w.yaml").write_text(json.dumps({"workflow": "w", "tasks": tasks}))
+        return warrener("run", "w.yaml")
+
+    with Installation(Options()) as installation:
+        (root := installation.directory / "project").mkdir()
+        run(2_000_000)
+        run(1)
+        warrener("admin", "set", "project/default", "quotas={storage: 1MB}")
+        warrener("admin", "usage")
+        assert "stores 2.0 MB, and its quota is 1.0 MB" in run(2)
+        warrener("clean", "--yes")
+        assert "1 ran" in run(2)

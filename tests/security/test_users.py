@@ -36,6 +36,7 @@ from warrener.core.errors import (
     ConflictError,
     ForbiddenError,
     InvalidRequestError,
+    InvalidWorkflowError,
     NotFoundError,
     StoreUnavailableError,
 )
@@ -534,3 +535,13 @@ async def test_connection_that_the_database_has_closed_fails_no_request(postgres
         await other.read_raw(lambda it: it.exec_driver_sql(f"SELECT pg_terminate_backend({session.get_server_pid()})"))
         await wait_until(session.is_closed)
         assert await store.read(lambda tx: tx.file_references.sum_usage("lab", datetime.now(UTC))) == {}
+
+
+async def test_submitter_is_told_of_the_limits_of_the_project(connect: Connect) -> None:
+    bob, root = await connect("bob"), await connect("root", admin=True)
+    await root.apply({"projects": {"red": {"members": {"bob": "submitter"}}}})
+    assert "priority 9 is lowered" in (await bob.submit(WORKFLOW, task_class="urgent")).note
+    await root.apply({"projects": {"red": {"members": {"bob": "submitter"}, "quotas": {"active_runs": 0}}}})
+    with pytest.raises(InvalidWorkflowError, match="red has 1 unfinished runs, and the quota active_runs is 0"):
+        await bob.submit(WORKFLOW)
+    assert (await root.submit(WORKFLOW, priority=9)).note == ""

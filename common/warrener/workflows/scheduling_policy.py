@@ -21,6 +21,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import NAME_REGEX, is_valid_name
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.users import OWNER_SEPARATOR, Role
 from warrener.core.validation_messages import (
     JsonPath,
     ValidationProblem,
@@ -53,8 +54,10 @@ from warrener.workflows.templates.requirement_expressions import parse_requireme
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
+    from warrener.db.rows.users import ProjectRow
 
 MAX_POLICY_BYTES = 1024 * 1024
+HIGHEST_PRIORITY = 9
 DEFAULT_CLASS = "default"
 """The task class of tasks that have no other class. It applies only if the policy defines it."""
 _RULE_ATTRIBUTES = ("workflow", "owner", "project")
@@ -222,7 +225,7 @@ class SchedulingPolicy(SpecModel):
         if fields is not None and fields.max_priority is not None:
             return fields.max_priority
         if fields is None or fields.allow is not None or task_class == DEFAULT_CLASS:
-            return 9
+            return HIGHEST_PRIORITY
         return max(self.get_max_priority(DEFAULT_CLASS), fields.priority or 0)
 
     def count_usable_slots(self, task_queue: str, task_class: str, slots: int, sites: int) -> int:
@@ -269,18 +272,53 @@ class ActiveSchedulingPolicy(NamedTuple):
 
     version: int = 0
     policy: SchedulingPolicy = DEFAULT_POLICY
+    projects: Mapping[str, ProjectRow] = {}
+    """The projects that have quotas or a maximum priority."""
+
+    def has_run_quota(self, owner: str, project: str) -> bool:
+        """Return whether a quota may keep an owner from having another run in a project."""
+        return project in self.projects or self.policy.get_quota(owner).max_queued is not None
+
+    def get_user_max_priority(self, tx: Transaction, name: str, project: str) -> int:
+        """Return the highest priority that a user or an owner may choose in a project.
+
+        An owner who is not a user was chosen by an administrator. Expired OIDC groups still count, because a schedule
+        must not depend on a daily login.
+        """
+        if (row := self.projects.get(project)) is None or row.max_priority is None:
+            return HIGHEST_PRIORITY
+        user = tx.users.get(name.partition(OWNER_SEPARATOR)[0])
+        is_exempt = user is None or user.is_admin or tx.projects.get_roles(user, None).get(project) is Role.MAINTAINER
+        return HIGHEST_PRIORITY if is_exempt else row.max_priority
+
+
+def describe_max_priority(project: str, maximum: int) -> str:
+    """Return why a submitter cannot have a higher priority, and what to do."""
+    return (
+        f"the submitters of the project {project} can use priorities up to {maximum}; ask a maintainer to change the "
+        "priority once the run has started, or an administrator to raise the project's `max_priority`"
+    )
+
+
+def limit_priorities(plan: RunPlan, maximum: int) -> RunPlan:
+    """Lower the priorities above a maximum. Rejecting them could fail a run long after it was accepted."""
+    if maximum >= HIGHEST_PRIORITY:
+        return plan
+    tasks = (replace(task, priority=maximum) if task.priority > maximum else task for task in plan.tasks)
+    return replace(plan, tasks=tuple(tasks))
 
 
 def load_active_policy(tx: Transaction, cached: ActiveSchedulingPolicy) -> ActiveSchedulingPolicy:
     """Return the current policy, which is usually the cached one. Raise `ValueError` if it cannot be parsed."""
+    projects = tx.projects.load_limited()
     if tx.scheduling.get_version() == cached.version:
-        return cached
+        return cached._replace(projects=projects)
     row = tx.scheduling.get_latest()
     try:
         return (
-            ActiveSchedulingPolicy()
+            ActiveSchedulingPolicy(projects=projects)
             if row is None
-            else ActiveSchedulingPolicy(row.version, parse_scheduling_policy(json.loads(row.text)))
+            else ActiveSchedulingPolicy(row.version, parse_scheduling_policy(json.loads(row.text)), projects)
         )
     except InvalidWorkflowError as error:  # The policy was written by a later release.
         raise ValueError(f"the scheduling file cannot be read: {error}") from error

@@ -122,9 +122,11 @@ async def _clean_in_background(gateway: GatewayContext, settings: Settings, site
     async def clean() -> None:
         await asyncio.sleep(1 if site.storage else 30)  # Most embedded servers never need to import this.
         from warrener.maintenance.collector import evict_cached_contents
-        from warrener_services.gateway.cleanup import clean_periodically
+        from warrener_services.gateway.cleanup import clean_periodically, measure_periodically
 
-        await asyncio.gather(clean_periodically(gateway, settings), evict_cached_contents(site))
+        await asyncio.gather(
+            clean_periodically(gateway, settings), measure_periodically(gateway), evict_cached_contents(site)
+        )
 
     task = asyncio.create_task(run_with_restarts("file cleanup", clean))
     try:

@@ -39,6 +39,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _MAX_MEASURED_OWNERS = 200
+_MEASURE_INTERVAL_S = 1800.0
 _CLOCK_MARGIN = timedelta(seconds=10)
 _AUTOMATIC_MARGIN = timedelta(days=1)
 _MIN_INTERVAL_S, _MAX_INTERVAL_S = 60.0, 6 * 3600.0
@@ -213,6 +214,8 @@ async def clean_project(
             for n in response.tasks
             if 0 <= n < len(owners)
         )
+    if not is_dry_run:
+        await _update_stored_bytes(gateway, project)
     return CleanupView(
         kept_runs=len(roots.kept),
         cache_entries=len(roots.cache_keys),
@@ -260,6 +263,7 @@ async def measure_storage(gateway: GatewayContext, project: str) -> tuple[Counte
     """Return the bytes in a project's stores by the owner of a run that uses them, and what could not be measured.
 
     Each content counts once for each store that has it. Uploads, and contents that no run uses, have the owner "".
+    The total is recorded for the project's quota.
     """
 
     def load(tx: Transaction) -> tuple[list[str], list[Layer], int]:
@@ -288,7 +292,27 @@ async def measure_storage(gateway: GatewayContext, project: str) -> tuple[Counte
     totals, by_kind = Counter({"": uploaded_bytes}), {str(n): name for n, name in enumerate(names)}
     for (_, kind), size_bytes in sizes.items():
         totals[by_kind.get(kind, "")] += size_bytes
+    if row := await gateway.read(lambda tx: tx.projects.load_limited().get(project)):
+        # A store that does not respond is not empty.
+        total_bytes = max(totals.total(), row.stored_bytes if errors else 0)
+        await gateway.write(lambda tx: tx.projects.set_stored_bytes(project, total_bytes))
+        gateway.invalidate_admin_files()
     return +totals, errors
+
+
+async def _update_stored_bytes(gateway: GatewayContext, project: str) -> None:
+    row = await gateway.read(lambda tx: tx.projects.get(project))
+    if row is not None and row.max_stored_bytes is not None:
+        await measure_storage(gateway, project)
+
+
+async def measure_periodically(gateway: GatewayContext) -> None:
+    """Measure the files of the projects that have a storage quota, until cancelled."""
+    while True:
+        await asyncio.sleep(_MEASURE_INTERVAL_S * gateway.rng.uniform(0.5, 1))
+        for project in (await gateway.get_active_policy()).projects:
+            with suppress(WarrenerError):
+                await _update_stored_bytes(gateway, project)
 
 
 async def _list_recipients(gateway: GatewayContext, project: str) -> list[tuple[str, WorkerRow | None]]:

@@ -283,6 +283,11 @@ class GatewayContext:
             targets, self._scheduling.policy, server.default_target, server.targets, self._pools
         )
 
+    async def get_active_policy(self) -> ActiveSchedulingPolicy:
+        """Return the scheduling policy with the limits of projects, cached like `get_admin_files`."""
+        await self.get_admin_files()
+        return self._scheduling
+
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""
         policy, now = (await self.get_admin_files()).scheduling, self.clock.now()

@@ -20,6 +20,7 @@ from warrener.events.workflow_links import validate_run_windows
 from warrener.runtime.subprocesses import kill_and_wait
 from warrener.scheduling.limits import check_limit_uses
 from warrener.workflows.planning.run_admission import get_concurrency_rejection
+from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, describe_max_priority
 from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflows.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.audit import add_audit_project
@@ -59,7 +60,7 @@ async def accept_submission(gateway: GatewayContext, project: str, body: bytes) 
         MalformedRequestError: If the body does not match the API schema.
         InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
         ConflictError: If a concurrency limit rejects a run.
-        OverloadedError: If the owner's quota or the backlog is full.
+        OverloadedError: If a quota of unfinished runs or the backlog is full.
     """
     return await admit_submission(gateway, await validate_submission(gateway, project, body))
 
@@ -70,7 +71,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     Raises:
         InvalidWorkflowError: If the submission violates a policy.
         ConflictError: If a concurrency limit rejects a run.
-        OverloadedError: If the owner's quota or the backlog is full.
+        OverloadedError: If a quota of unfinished runs or the backlog is full.
     """
     violations = await _find_policy_violations(gateway, submission)
     warnings = await find_unplaceable_tasks(gateway, submission)
@@ -80,9 +81,11 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
         violations += await gateway.read(lambda tx: check_upload(tx, projects, submission.definition))
     if recipients := submission.rows[0].recipients:
         warnings += await check_recipients(gateway, recipients, submission.rows[0].owner, submission.rows[0].project)
-    maximum = (await gateway.get_admin_files()).scheduling.get_quota(submission.rows[0].owner).max_queued
-    if violations or maximum is not None or submission.rows[0].when_full == "reject":
-        await gateway.read(lambda tx: _check_run_quotas(tx, gateway, submission, violations, maximum))
+    active = await gateway.get_active_policy()
+    warnings += await _find_lowered_priorities(gateway, submission, active)
+    has_quota = any(active.has_run_quota(row.owner, row.project) for row in submission.rows)
+    if violations or has_quota or submission.rows[0].when_full == "reject":
+        await gateway.read(lambda tx: _check_run_quotas(tx, gateway, submission, violations, active))
     await gateway.backlog.add(
         len(submission.rows),
         gateway.clock.now(),
@@ -100,6 +103,19 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
             runs=[run.model_copy(update=update) if run.new else run for run in submitted.runs[:1]] + submitted.runs[1:]
         )
     return submitted
+
+
+async def _find_lowered_priorities(
+    gateway: GatewayContext, submission: ValidatedSubmission, active: ActiveSchedulingPolicy
+) -> list[str]:
+    """Return a warning for each project in which the scheduler will lower the priority of a submission's tasks."""
+    warnings, owner = [], submission.rows[0].owner
+    for project, wanted in submission.priorities.items():
+        if project in active.projects and wanted > (active.projects[project].max_priority or 0):
+            maximum = await gateway.read(partial(active.get_user_max_priority, name=owner, project=project))
+            if wanted > maximum:
+                warnings.append(f"priority {wanted} is lowered, because {describe_max_priority(project, maximum)}")
+    return warnings
 
 
 async def enforce_policies(gateway: GatewayContext, submission: ValidatedSubmission) -> None:
@@ -178,7 +194,7 @@ def _check_run_quotas(
     gateway: GatewayContext,
     submission: ValidatedSubmission,
     violations: Sequence[str],
-    maximum: int | None,
+    active: ActiveSchedulingPolicy,
 ) -> None:
     """Reject a submission whose new runs violate a policy or quota. Resubmitting existing runs is always allowed."""
     known = tx.runs.get_by_keys([row.run_key for row in submission.rows])
@@ -190,12 +206,11 @@ def _check_run_quotas(
         if message := get_concurrency_rejection(tx, row, added_per_key[row.concurrency]):
             raise ConflictError(message)
         added_per_key[row.concurrency] += 1
-    if message := gateway.quotas.try_admit(tx, submission.rows[0].owner, len(new), maximum, gateway.clock.now()):
-        if maximum is not None and len(new) > maximum:
-            raise InvalidWorkflowError(
-                [f"the submission has {len(new):,} runs, which exceeds the owner's quota of {maximum:,}"]
-            )
-        raise OverloadedError(message, retry_after_s=_QUOTA_RETRY_AFTER_S)
+    owner, by_project = submission.rows[0].owner, Counter(row.project for row in new)
+    if rejection := gateway.quotas.try_admit(tx, active, owner, by_project, gateway.clock.now()):
+        if rejection.is_temporary:
+            raise OverloadedError(rejection.message, retry_after_s=_QUOTA_RETRY_AFTER_S)
+        raise InvalidWorkflowError([rejection.message])
 
 
 async def validate_submission(

@@ -46,7 +46,7 @@ async def test_restart_waiting_for_quota_is_queued_and_not_counted(store: Store)
     run.blocked, run.waits_for, run.queue_priority = True, "quota", 7
     await write(store, ChangeSet(runs=RunChanges(updated=[run])))
     assert await store.read(lambda tx: tx.runs.list_queued(SHARDS, "", 9)) == [run]
-    assert await store.read(lambda tx: tx.runs.count_unfinished_by_owner()) == {new.owner: 1}
+    assert await store.read(lambda tx: tx.runs.count_unfinished_by("owner")) == {new.owner: 1}
 
 
 async def test_deferred_command_is_stored_but_not_pending(store: Store) -> None:

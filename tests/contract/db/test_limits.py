@@ -133,7 +133,7 @@ async def test_runs_are_found_by_concurrency_key(store: Store) -> None:
         "k1",
         "k2",
     }
-    assert await store.read(lambda tx: tx.runs.count_unfinished_by_owner()) == {"me": 5}
+    assert await store.read(lambda tx: tx.runs.count_unfinished_by("owner")) == {"me": 5}
 
 
 async def test_tasks_are_found_by_queue_position_and_by_worker(store: Store) -> None:

@@ -102,7 +102,7 @@ async def test_work_of_queries_across_runs_does_not_grow_with_history(
         "workflows": lambda tx: tx.monitoring.list_workflow_names(10),
         "recent": lambda tx: tx.monitoring.list_recent_runs("w", 10),
         "unfinished": lambda tx: (tx.monitoring.count_unfinished_by_workflow(), tx.runs.count_unfinished_by_state()),
-        "by owner": lambda tx: tx.runs.count_unfinished_by_owner(),
+        "by owner": lambda tx: tx.runs.count_unfinished_by("owner"),
         "hourly": lambda tx: tx.monitoring.count_finished_runs(NOW - timedelta(seconds=50), NOW, 1_000),
     }
     assert not await find_growing(store, queries, lambda: insert_history(store, range(300, 3_000)))

@@ -22,7 +22,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate, islice
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from sqlalchemy import (
     ColumnElement,
@@ -355,11 +355,11 @@ class RunQueries(BaseQueries):
         query = select(runs.c.state, func.count()).where(runs.c.finished_at.is_(None))
         return self._fetch_dict(self._filter_visible(query, runs.c.project).group_by(runs.c.state))
 
-    def count_unfinished_by_owner(self) -> dict[str, int]:
-        """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""
-        query = select(runs.c.owner, func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))
+    def count_unfinished_by(self, column: Literal["owner", "project"]) -> dict[str, int]:
+        """Count the unfinished runs of each owner or project, except child runs and restarts that wait for a quota."""
+        query = select(runs.c[column], func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))
         query = query.where(runs.c.waits_for.is_distinct_from("quota"))
-        return self._fetch_dict(query.group_by(runs.c.owner))
+        return self._fetch_dict(query.group_by(runs.c[column]))
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]:
         if not ids:

@@ -6,13 +6,18 @@ import secrets
 from dataclasses import asdict
 from datetime import datetime, timedelta
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import func, insert, select, update
 
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.users import API_TOKEN_PREFIX, MemberKind, Role, hash_token
 from warrener.db.queries.base import BaseQueries, build_upsert
 from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
 from warrener.db.tables import api_tokens, project_members, projects, users
+
+# Schedulers poll with this query, so it is built once.
+_SELECT_LIMITED = select(projects).where(
+    func.coalesce(projects.c.max_priority, projects.c.max_active_runs, projects.c.max_stored_bytes).is_not(None)
+)
 
 
 class UserQueries(BaseQueries):
@@ -99,6 +104,14 @@ class ProjectQueries(BaseQueries):
         """Return all projects by name, including `default`."""
         found = {row.name: row for row in [ProjectRow(DEFAULT_PROJECT), *self._fetch_all(ProjectRow, select(projects))]}
         return [found[name] for name in sorted(found)]
+
+    def load_limited(self) -> dict[str, ProjectRow]:
+        """Return the projects that have a quota or a maximum priority, by name."""
+        return {row.name: row for row in self._fetch_all(ProjectRow, _SELECT_LIMITED)}
+
+    def set_stored_bytes(self, name: str, size_bytes: int) -> None:
+        """Record the measured size of a project's files."""
+        self._connection.execute(update(projects).where(projects.c.name == name).values(stored_bytes=size_bytes))
 
     def set_member(self, row: ProjectMemberRow) -> None:
         """Add a member to a project, or change the member's role."""

@@ -334,8 +334,10 @@ def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -
         return Explanation("Will start", text, run.not_before if run.not_before > now else None)
     if run.waits_for == "quota":
         return Explanation(
-            f"The quota of {run.owner} is used up",
-            f"It is waiting to restart until {run.owner} has fewer unfinished runs than the `max_queued` quota allows.",
+            f"A quota of {run.owner} or of the project is used up",
+            f"It is waiting to restart until {run.owner} has fewer unfinished runs than `max_queued` allows, and the "
+            f"project {run.project} is within the quotas that `warrener admin projects` shows. Cancel other runs, free "
+            "storage with `warrener clean`, or ask an administrator to raise the quota.",
         )
     if run.waits_for == "origin":
         bound = (

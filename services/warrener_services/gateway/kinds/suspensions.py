@@ -112,7 +112,7 @@ def _describe_unknown_name(tx: Transaction, scope: SuspensionScope, name: str) -
                 ]
         case "owner" if not tx.users.get(name) and not tx.runs.get_latest_top_level(owner=name):
             known = [
-                *tx.runs.count_unfinished_by_owner(),
+                *tx.runs.count_unfinished_by("owner"),
                 *(user.name for user in tx.users.list_page("", MAX_PAGE_SIZE)),
             ]
         case "project" if not tx.runs.get_latest_top_level(project=name):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import gc
 import pickle
 import sys
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import islice
 from random import SystemRandom
@@ -82,6 +82,8 @@ class ValidatedSubmission:
     """The schedule occurrences of manually triggered runs."""
     windows: Sequence[AwaitsOrProducesEntry] = ()
     directory_needs: Sequence[DirectoryNeed] = ()
+    priorities: Mapping[str, int] = field(default_factory=dict)
+    """The highest priority of the planned tasks in each project."""
 
 
 SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequence[str]]
@@ -112,6 +114,7 @@ def parse_submission(
         [*validate_sub_workflow_jobs(definition, files.targets, first_target), *find_uses_without_directory(definition)]
     )
     constrained_tasks: list[TaskPlan] = []
+    priorities: dict[str, int] = {}
     for n, run_request in enumerate(run_requests):
         request = RunSubmission.model_construct(  # Pass every field, because looking up defaults is slow.
             key=run_request.key or new_token(_rng),
@@ -140,7 +143,8 @@ def parse_submission(
             plan = planner.plan(row, run_request.params)
             if len(violations) <= MAX_PROBLEMS:
                 violations += [
-                    prefix + violation for violation in _find_violations(plan, files, None if n else constrained_tasks)
+                    prefix + violation
+                    for violation in _find_violations(plan, files, None if n else constrained_tasks, priorities)
                 ]
         except InvalidWorkflowError as error:
             problems += [prefix + problem for problem in error.problems]
@@ -161,6 +165,7 @@ def parse_submission(
         strict,
         windows=windows,
         directory_needs=list_directory_needs(definition),
+        priorities=priorities,
     )
 
 
@@ -175,16 +180,21 @@ def _choose_target(name: str | None, files: TargetsAndSchedulingPolicy) -> str |
 
 
 def _find_violations(
-    plan: RunPlan, files: TargetsAndSchedulingPolicy, constrained_tasks: list[TaskPlan] | None
+    plan: RunPlan,
+    files: TargetsAndSchedulingPolicy,
+    constrained_tasks: list[TaskPlan] | None,
+    priorities: dict[str, int],
 ) -> Sequence[str]:
     """Return the reasons why the targets file or the scheduling policy rejects a plan.
 
-    If `constrained_tasks` is given, a sample of the tasks with placement constraints is appended to it.
+    If `constrained_tasks` is given, a sample of the tasks with placement constraints is appended to it. The entry
+    of the plan's project in `priorities` is raised to the highest priority of its tasks.
     """
     try:
         tasks = apply_targets(apply_task_classes(plan, files.scheduling), files.targets).tasks
     except InvalidWorkflowError as error:
         return error.problems
+    priorities[plan.run.project] = max([priorities.get(plan.run.project, 0), *(task.priority for task in tasks)])
     if constrained_tasks is not None:
         constrained = filter(_has_placement_constraints, reversed(tasks))
         different = {

@@ -195,9 +195,10 @@ class EventConsumerActions:
         if self._is_latest and (active := self._unfinished_runs):
             return EventConsumerBlockReason(f"run {active[0]} is still active (consume: latest)")
         owner, run_factory = self._deployed[0], self._run_factory
-        max_queued = run_factory.active_policy.policy.get_quota(owner).max_queued
-        rejection = run_factory.quota_tracker.try_admit(self._journal.tx, owner, 1, max_queued, self._journal.now)
-        return EventConsumerBlockReason(rejection) if rejection else None
+        rejection = run_factory.quota_tracker.try_admit(
+            self._journal.tx, run_factory.active_policy, owner, {self._consumer.project: 1}, self._journal.now
+        )
+        return EventConsumerBlockReason(rejection.message) if rejection else None
 
     def apply(self, entries: Sequence[ParsedEventJournalEntry]) -> RunId | None:
         """Apply the consumer's action to the entries, and return the ID of the run that it starts, if any.

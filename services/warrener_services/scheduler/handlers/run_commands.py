@@ -39,6 +39,7 @@ from warrener.messages.submissions import CancelRunsMessage
 from warrener.workflows.planning.generated_tasks import has_tasks
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import list_switch_cases
+from warrener.workflows.scheduling_policy import describe_max_priority
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.append import plan_run
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
@@ -137,7 +138,9 @@ def _continue_restart(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """
     if run.blocked is not False:
         if (priority := json.loads(command.detail or "{}").get("priority")) is not None:
-            run.queue_priority = priority
+            run.queue_priority = min(
+                priority, tick.config_files.get_user_max_priority(command.actor or run.owner, run.project)
+            )
         return _defer_command(tick, command)
     if any(other.deferred and other.id < command.id for other in tick.tx.commands.list_by_run(run.id)):
         return False
@@ -459,7 +462,13 @@ def _expand_isolated_rerun(graph: RunGraph, rerun: set[int], named: set[int]) ->
 def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Change the priority of an unfinished run or of one of its tasks, or the parameters of a queued run."""
     detail = json.loads(command.detail or "{}")
-    if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.state.runs.expansions:
+    is_queued = run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.state.runs.expansions
+    # The tasks of a queued run will be planned with the maximum of its owner, whoever changes it.
+    user = run.owner if is_queued else command.actor or run.owner
+    maximum = tick.config_files.get_user_max_priority(user, run.project)
+    if detail.get("priority", 0) > maximum and not detail.get("is_inherited"):
+        raise InvalidStateError(describe_max_priority(run.project, maximum))
+    if is_queued:
         _change_queued_run(tick, run, detail)
         return True
     if "params" in detail:

@@ -2,7 +2,7 @@
 
 Every run passes the same three checks in this order, whether it is new or is restarting after it finished:
 
-1. **The owner's quota** (`max_queued`). A new run is checked before it is created, because it counts as soon as it
+1. **Quotas** of the owner and project. A new run is checked before it is created, because it counts as soon as it
   exists. If the quota is full, a submission is refused, and a schedule, backfill or trigger creates its run later. A
   restart waits.
 2. **The limit of the run's origin:** the `overlap` of its schedule, the `parallel` of its backfill, or one run for a
@@ -73,18 +73,18 @@ _by_arrival = attrgetter("accepted_at", "id")
 
 
 def check_admission(tick: Tick, run: RunRow) -> str | None:
-    """Return why a submitted run must be refused, or count it against its owner's quota and return None."""
+    """Return why a submitted run must be refused, or count it against its quotas and return None."""
     if run.when_full == "reject":
         new_with_key = sum(other.concurrency == run.concurrency for other in tick.runs.new.values())
         if message := get_concurrency_rejection(tick.tx, run, new_with_key):
             return message
-    return check_quota(tick, run.owner)
+    return check_quota(tick, run.owner, run.project)
 
 
-def check_quota(tick: Tick, owner: str) -> str | None:
-    """Return why an owner may not have another unfinished run, or count one more run and return None."""
-    max_queued = tick.state.scheduling.policy.get_quota(owner).max_queued
-    return tick.state.runs.quotas.try_admit(tick.tx, owner, 1, max_queued, tick.now)
+def check_quota(tick: Tick, owner: str, project: str) -> str | None:
+    """Return why an owner may not have another unfinished run in a project, or count one more run and return None."""
+    rejection = tick.state.runs.quotas.try_admit(tick.tx, tick.state.scheduling, owner, {project: 1}, tick.now)
+    return rejection.message if rejection else None
 
 
 def is_admitted(tick: Tick, run: RunRow) -> bool:
@@ -101,7 +101,7 @@ def queue_restart(tick: Tick, run: RunRow) -> None:
     """Put a finished run that is to restart in the admission queue, if a quota or run limit applies to it."""
     if run.parent is not None:
         _inherit_bounds(tick, run)
-    has_quota = run.parent is None and tick.state.scheduling.policy.get_quota(run.owner).max_queued is not None
+    has_quota = run.parent is None and tick.state.scheduling.has_run_quota(run.owner, run.project)
     if has_quota or run.origin is not None or run.concurrency is not None:
         tick.runs.queue(run)
         run.waits_for, run.blocked = "quota", None
@@ -191,7 +191,8 @@ def get_queue_priority(tick: Tick, run: RunRow) -> int:
     """Return a run's priority in the admission queue: its own priority, else that of its class, else the default."""
     fields = tick.state.scheduling.policy.classes.get(run.task_class or "")
     class_priority = None if fields is None else fields.priority
-    return next(priority for priority in (run.priority, class_priority, DEFAULT_PRIORITY) if priority is not None)
+    wanted = next(priority for priority in (run.priority, class_priority, DEFAULT_PRIORITY) if priority is not None)
+    return min(wanted, tick.config_files.get_user_max_priority(run.owner, run.project))
 
 
 # ── The three checks ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -204,7 +205,7 @@ def _run_admission_checks(tick: Tick, run: RunRow) -> None:
         tick.runs.mark_dirty(run)
         tick.state.schedule_poll(tick.now)
     elif run.waits_for == "quota":
-        if run.parent is None and check_quota(tick, run.owner) is not None:
+        if run.parent is None and check_quota(tick, run.owner, run.project) is not None:
             _block(tick, run)
         elif run.origin is None:
             _check_key(tick, run)

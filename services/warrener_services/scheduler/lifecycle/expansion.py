@@ -30,9 +30,11 @@ from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.scheduling_policy import (
     DEFAULT_POLICY,
+    HIGHEST_PRIORITY,
     ActiveSchedulingPolicy,
     SchedulingPolicy,
     apply_task_classes,
+    limit_priorities,
     load_active_policy,
 )
 from warrener.workflows.targets_config import (
@@ -81,13 +83,15 @@ class NewRunPlanningJob:
         means_s = tx.run_times.get_means(qualify_workflow(run.project, run.workflow), MAX_TASKS_PER_WORKFLOW)
         parent_tasks = tx.tasks.load([run.parent_task] if run.parent_task else [])
         latest_deadline = min((row.deadline_at for row in parent_tasks.values()), default=NEVER)
-        targets, file = (
+        targets, active = (
             load_active_targets(tx, NO_ACTIVE_TARGETS).config,
-            load_active_policy(tx, ActiveSchedulingPolicy()).policy,
+            load_active_policy(tx, ActiveSchedulingPolicy()),
         )
-        plan = tx.runs.get_plan(run.digest)
+        plan, maximum = tx.runs.get_plan(run.digest), active.get_user_max_priority(tx, run.owner, run.project)
         return _plan_or_reject(
-            RunExpansionInput(run, definition, means_s, existing, self.now, targets, latest_deadline, file, plan)
+            RunExpansionInput(
+                run, definition, means_s, existing, self.now, targets, latest_deadline, active.policy, plan, maximum
+            )
         )
 
 
@@ -109,6 +113,7 @@ class RunExpansionInput:
     """The deadline of the parent task, if this is a child run."""
     scheduling: SchedulingPolicy = DEFAULT_POLICY
     stored_plan: str | None = None
+    max_priority: int = HIGHEST_PRIORITY
 
 
 def is_large_plan(plan: RunPlan) -> bool:
@@ -126,6 +131,7 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
     definition = WorkflowDefinition.load_stored(inputs.definition, lambda: inputs.stored_plan)
     plan = definition.plan(json.loads(run.params), run=get_run_context(run))
     plan = apply_targets(apply_task_classes(plan, inputs.scheduling), inputs.targets)
+    plan = limit_priorities(plan, inputs.max_priority)
     needs = [task.needs for task in plan.tasks]
     followers = build_successor_lists(needs)
     paths_s = compute_upward_ranks(

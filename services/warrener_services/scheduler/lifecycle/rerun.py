@@ -375,7 +375,8 @@ def reopen_tasks(
     for n in sorted(rerun):
         _reset_task(tick, rows[n], unmet[n])
         if run.priority is not None and not keeps_outcome:  # It may have been set after the task had started.
-            set_priority(tick, rows[n], run.priority)
+            maximum = tick.config_files.get_user_max_priority(run.owner, run.project)
+            set_priority(tick, rows[n], min(run.priority, maximum))
         if n in forced and (rows[n].policy.uses_events or rows[n].kind == TaskKind.WORKFLOW or run.continues):
             tick.tasks.set_flag(rows[n], TaskFlag.FORCED)
     for n, items in graph.group_items_by_map(rerun - dropped_items).items():

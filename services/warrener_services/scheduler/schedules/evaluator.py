@@ -171,7 +171,7 @@ class ScheduleEvaluator:
             is_stored = not self._waiting if self._newest_first else self._unread_count > 0
             if (is_stored and not stored) or self._batch.must_wait(self._row.deployed):
                 return self._now
-            if check_quota(self._tick, self._row.deployed.owner):
+            if check_quota(self._tick, self._row.deployed.owner, self._row.deployed.project):
                 return self._now + RECHECK_INTERVAL
             self._unread_count -= is_stored
             self._start(stored.pop(0) if is_stored else self._waiting.pop(-1 if self._newest_first else 0))
@@ -283,7 +283,7 @@ def advance_backfill(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfill:
         elif batch.must_wait(backfill.deployed):
             return now
         elif not slots.has_capacity(row.name, backfill.origin, backfill.parallel) or check_quota(
-            batch.tick, backfill.deployed.owner
+            batch.tick, backfill.deployed.owner, backfill.deployed.project
         ):
             return now + RECHECK_INTERVAL
         elif (

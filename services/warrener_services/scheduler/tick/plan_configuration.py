@@ -10,7 +10,7 @@ from warrener.core.validation_messages import format_problems
 from warrener.db.base import Transaction
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan
-from warrener.workflows.scheduling_policy import apply_task_classes
+from warrener.workflows.scheduling_policy import apply_task_classes, limit_priorities
 from warrener.workflows.targets_config import (
     TargetsConfig,
     apply_targets,
@@ -26,6 +26,13 @@ class TickConfigFiles:
     def __init__(self, state: SchedulerState, tx: Transaction) -> None:
         self._state, self._tx = state, tx
         self._has_targets = False  # Whether the current targets file has been loaded in this tick.
+        self._max_priorities: dict[tuple[str, str], int] = {}
+
+    def get_user_max_priority(self, user: str, project: str) -> int:
+        """Return the highest priority that a user or an owner may choose in a project."""
+        if (user, project) not in self._max_priorities:
+            self._max_priorities[user, project] = self._state.scheduling.get_user_max_priority(self._tx, user, project)
+        return self._max_priorities[user, project]
 
     def prepare_plan(self, plan: RunPlan, *, late: bool, is_accepted: bool) -> RunPlan:
         """Return a plan with the task classes and the settings of its job targets applied.
@@ -42,7 +49,9 @@ class TickConfigFiles:
             InvalidWorkflowError: If a task does not fit its class or its target.
         """
         if not late:
-            plan = self._apply_classes(plan)
+            plan = limit_priorities(
+                self._apply_classes(plan), self.get_user_max_priority(plan.run.owner, plan.run.project)
+            )
         if all(task.kind is not TaskKind.JOB for task in plan.tasks):
             return plan
         return apply_targets(plan, self._get_targets(is_accepted=is_accepted), defer_errors=late)
