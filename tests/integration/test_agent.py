@@ -102,8 +102,8 @@ async def test_agent_files_are_private_and_config_has_no_event_handlers(tmp_path
     async with run_agent(make_config(tmp_path / "agent"), timeouts=QUICK) as agent:
         directory = agent.directory.path
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
-        for name in ("agent.json", "url", "name"):
-            assert stat.S_IMODE((directory / name).stat().st_mode) == 0o600
+        for name, mode in {"agent.json": 0o600, "url": 0o640, "name": 0o600}.items():
+            assert stat.S_IMODE((directory / name).stat().st_mode) == mode
         settings = json.loads((directory / "agent.json").read_text())
         assert settings["rpc_addr"].startswith("127.0.0.1:")
         assert len(settings["rpc_auth"]) >= 16

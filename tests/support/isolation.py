@@ -18,7 +18,7 @@ from pathlib import Path
 
 from tests.support.servers.reaper import HOME_VARIABLE, register_home
 from warrener.client.state_directory import find_project_state, get_default_state_dir
-from warrener.config.config_file import CONFIG_FILE, list_search_directories
+from warrener.config.config_file import CONFIG_FILE, SERVER_CONFIG_FILE, list_search_directories
 
 _CHECKOUT = Path(__file__).parents[2]
 _KEPT_VARIABLES = ("WARRENER_LOAD_THROTTLE",)
@@ -42,6 +42,8 @@ def isolate_process() -> None:
     for directory in (*list_search_directories(temporary), *list_search_directories(_CHECKOUT), Path.cwd()):
         if (file := directory / CONFIG_FILE).exists():
             raise IsolationError(f"the tests would use the settings in {file}; rename that file while they run")
+    if os.access(SERVER_CONFIG_FILE, os.R_OK):
+        raise IsolationError(f"the tests would use the server in {SERVER_CONFIG_FILE}; run them as another user")
     # The checkout may be a project, because WARRENER_STATE hides it. Tests that unset it work in a temporary directory.
     if state := find_project_state(temporary):
         raise IsolationError(f"the tests would use the runs in {state}; delete it, or set TMPDIR to another directory")

@@ -95,6 +95,7 @@ class BackupsDefinition(RequestModel):
 
     directory: _AbsolutePath = "/var/backups/warrener"
     keep: int = Field(default=7, ge=1, le=10_000)
+    stored_files: bool = Field(default=True, description="Whether they hold the outputs of the server's pools.")
 
 
 class ServerDefinition(RequestModel):

@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.api.base import RequestModel, ResponseList, ResponseModel
+from warrener.api.installation import PoolHostsDefinition
 from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.pools import POOL_NAME_PATTERN
 from warrener.messages.base import ProjectText
@@ -56,7 +57,7 @@ def _parse_projects(value: object) -> object:
 PoolName = Annotated[str, AfterValidator(_validate_pool_name)]
 
 
-class PoolDefinition(RequestModel):
+class PoolDefinition(PoolHostsDefinition):
     """A worker pool in the section `pools` of a file."""
 
     projects: Annotated[

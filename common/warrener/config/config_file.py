@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 S = TypeVar("S", bound="Settings")
 
 CONFIG_FILE = "warrener.toml"
+SERVER_CONFIG_FILE = Path("/etc/warrener", CONFIG_FILE)
+"""The file with which root administers the server that `warrener admin apply` has set up on this host."""
+_INSTALLATION_SETTINGS = ("gateway", "listen", "join", "broker", "store", "state")
 PROFILE_VARIABLE = "WARRENER_PROFILE"
 _PREFIX = "WARRENER_"
 JOB_VARIABLE = "WARRENER_ATTEMPT"
@@ -213,6 +216,11 @@ def load_configuration(directory: Path | None = None, profile: str | None = None
     }
     trusted = {(value.key, value.text) for value in entries if value.file == user_file}
     untrusted = tuple(value for value in values.values() if (value.key, value.text) not in trusted)
+    if os.access(SERVER_CONFIG_FILE, os.R_OK) and not any(
+        name in values or _is_in_environment(name) for name in _INSTALLATION_SETTINGS
+    ):  # The server's credentials must not go to another installation.
+        server, _ = _parse_file(SERVER_CONFIG_FILE)
+        values = {value.setting: value for value in server if not _is_in_environment(value.setting)} | values
     configuration = Configuration(profile, values, entries, untrusted)
     for credential in dict.fromkeys(name for names in _CREDENTIALS_BY_ADDRESS.values() for name in names):
         if configuration.get(credential) and not _belongs_to_project(values.get(credential), user_file):
@@ -232,7 +240,7 @@ def _is_in_environment(setting: str) -> bool:
 
 def _belongs_to_project(credential: ConfiguredValue | None, user_file: Path) -> bool:
     """Return whether a credential is written in the project's file, or in a file inside the project."""
-    if credential is None or credential.file == user_file:
+    if credential is None or credential.file in (user_file, SERVER_CONFIG_FILE):
         return False
     is_path = credential.key != credential.setting or credential.key in PATH_SETTINGS
     return not is_path or Path(credential.text).resolve().is_relative_to(credential.file.parent.resolve())

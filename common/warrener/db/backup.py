@@ -9,6 +9,7 @@ as the server. In both cases the backup is a consistent snapshot, and the restor
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import re
 import shutil
@@ -62,6 +63,8 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
         migration, version = await store.read_raw(
             lambda connection: (migrations.get_current_revision(connection), _get_server_version(connection))
         )
+        if migration == newest:
+            await store.read_raw(migrations.check_schema)
         server = parsed if is_file else await store.find_primary()
     if migration != newest:
         raise InvalidRequestError(
@@ -76,6 +79,12 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
     tools.run("pg_dump", "--format=custom", "--no-owner", "--no-privileges", f"--file={directory / 'store.dump'}")
     tools.run("pg_restore", "--list", str(directory / "store.dump"))
     return DatabaseBackupInfo("postgresql", version, newest)
+
+
+def compute_schema_digest() -> str:
+    """Return a digest of this version's columns. Until the first release, they change without a new revision."""
+    columns = sorted(f"{table.name}.{column.name}" for table in metadata.tables.values() for column in table.c)
+    return hashlib.sha256(" ".join(columns).encode()).hexdigest()
 
 
 async def require_store_unused(url: str) -> None:

@@ -5,6 +5,7 @@ A backup is a directory with these contents:
     manifest.json             the backup's origin, and the SHA-256 of every file
     store.db | store.dump     a database snapshot, from SQLite or in PostgreSQL's custom format
     keys/  archive/           unmodified copies of the keys and the archive
+    server/                   what rebuilds the host of an installation file; see `installation.recovery`
 
 A backup is written to a temporary directory, which is renamed when it is complete. All files are verified after they
 are written, and again before they are restored.
@@ -16,7 +17,7 @@ import hashlib
 import json
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from importlib.metadata import version
@@ -25,11 +26,12 @@ from typing import Any
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.db.backup import back_up_store, require_store_unused, restore_store
+from warrener.db.backup import back_up_store, compute_schema_digest, require_store_unused, restore_store
 from warrener.fs.safe_io import read_bytes, read_text_limited
 from warrener.maintenance.archive import copy_archive, fsync_path
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
 
+SERVER_DIR = "server"
 _MANIFEST_FILE = "manifest.json"
 _FORMAT_VERSION = 1
 _KEY_PATTERNS = ("*.key", "*.pub")
@@ -47,8 +49,12 @@ class VerifiedBackup:
         return sum(file["bytes"] for file in self.manifest["files"].values())
 
 
-async def create_backup(settings: Settings, directory: Path) -> VerifiedBackup:
+async def create_backup(
+    settings: Settings, directory: Path, copy_server: Callable[[Path], list[str]] | None = None
+) -> VerifiedBackup:
     """Back up an installation, which may be running. A failed backup leaves no files behind.
+
+    `copy_server` fills the backup's `SERVER_DIR`, and returns the locations of the data that it has left out.
 
     Raises:
         InvalidRequestError: If the directory already exists, or the backup cannot be written.
@@ -62,11 +68,14 @@ async def create_backup(settings: Settings, directory: Path) -> VerifiedBackup:
         copied = await back_up_store(settings.store_url, temp_dir)
         _copy_keys(settings.keys_dir, temp_dir / "keys")
         copy_archive(settings.archive_dir, temp_dir / "archive")
+        elsewhere = [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
         manifest = {
+            "not_included": copy_server(temp_dir / SERVER_DIR) if copy_server else elsewhere,
             "format": _FORMAT_VERSION,
             "warrener": version("warrener"),
             "at": datetime.now(UTC).isoformat(timespec="seconds"),
             "store": {"product": copied.product, "version": copied.version, "migration": copied.migration},
+            "schema": compute_schema_digest(),
             "files": {str(path.relative_to(temp_dir)): _describe_file(path) for path in _list_files(temp_dir)},
         }
         (temp_dir / _MANIFEST_FILE).write_text(json.dumps(manifest, indent=1) + "\n")
@@ -83,7 +92,7 @@ async def create_backup(settings: Settings, directory: Path) -> VerifiedBackup:
 
 
 def verify_backup(directory: Path) -> VerifiedBackup:
-    """Verify a backup against its manifest.
+    """Verify a backup against its manifest, and check that this version can use its database.
 
     Raises:
         InvalidRequestError: If the backup is invalid. The message names the first missing or modified file.
@@ -94,10 +103,16 @@ def verify_backup(directory: Path) -> VerifiedBackup:
             raise InvalidRequestError(
                 f"{directory} was written by Warrener {manifest['warrener']}: use that version, or a newer one"
             )
+        if manifest.get("schema") != compute_schema_digest():
+            raise InvalidRequestError(
+                f"{directory} has another database schema than this version of Warrener, so nothing was restored; "
+                f"use the version that wrote it ({manifest['warrener']}, on {manifest['at']})"
+            )
         for name, expected in manifest["files"].items():
             if not (directory / name).is_file() or _describe_file(directory / name) != expected:
                 raise InvalidRequestError(f"the backup {directory} is damaged: {name} is missing or has been modified")
-        for path in _list_keys(directory / "keys"):  # A restore would install every one of these files.
+        # A restore would install every one of these files.
+        for path in (*_list_keys(directory / "keys"), *_list_files(directory / SERVER_DIR)):
             if (name := str(path.relative_to(directory))) not in manifest["files"]:
                 raise InvalidRequestError(
                     f"the backup {directory} is damaged: {name} is not in its manifest; remove that file"

@@ -39,3 +39,21 @@ def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
     sockets = {"listen": states.GATEWAY_SOCKET, "health": states.HEALTH_SOCKET}
     found = {name: Path(server[0].socket_dir, file) for name, file in sockets.items()} if server else {}
     return settings.model_copy(update={name: f"unix:{path}" for name, path in found.items() if path.exists()})
+
+
+def is_server_selected() -> bool:
+    """Return whether commands work on the server that `warrener admin apply` has set up on this host."""
+    from warrener.config.config_file import SERVER_CONFIG_FILE, load_configuration
+
+    return any(value.file == SERVER_CONFIG_FILE for value in load_configuration().values.values())
+
+
+def may_set_up_host() -> bool:
+    """Return whether no installation is selected, other than the server on this host."""
+    from warrener.client.local_server import is_gateway_configured
+    from warrener.config.config_file import load_configuration
+
+    found = load_configuration()
+    return is_server_selected() or not (
+        is_gateway_configured(found) or any(map(found.get, ("listen", "store", "state")))
+    )

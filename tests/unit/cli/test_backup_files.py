@@ -10,10 +10,11 @@ import pytest
 from warrener.client.source_trees import IGNORE_FILE
 from warrener.client.uploads import read_directory
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError
+from warrener.db.backup import compute_schema_digest
 from warrener.messages.signing import read_submit_key
 from warrener_services.cli.backup import verify_backup
 
-EMPTY_MANIFEST = json.dumps({"format": 1, "files": {}})
+EMPTY_MANIFEST = json.dumps({"format": 1, "files": {}, "schema": compute_schema_digest()})
 
 
 def test_an_oversized_manifest_is_rejected(tmp_path: Path) -> None:

@@ -93,7 +93,7 @@ class SerfAgentDirectory:
 
     def write_configuration(self, configuration: Mapping[str, Any], url: str) -> None:
         _write(self.config_path, json.dumps(configuration, indent=2))
-        _write(self.path / "url", url)
+        _write(self.path / "url", url, 0o640)  # Opening the directory to a group lets other users share the agent.
 
     def delete_url(self) -> None:
         """Delete the URL of an exited agent, because another process could reuse the port and receive the key."""
@@ -125,11 +125,11 @@ def _read(path: Path) -> str:
     return read_regular_file(path, _MAX_FILE_BYTES).decode().strip()
 
 
-def _write(path: Path, text: str) -> None:
-    """Replace a file atomically. Only its owner can read it, because it may contain keys."""
+def _write(path: Path, text: str, mode: int = 0o600) -> None:
+    """Replace a file atomically. By default, only its owner can read it, because it may contain keys."""
     temp_path = path.with_name(f".{path.name}.new")
     temp_path.unlink(missing_ok=True)
-    descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with os.fdopen(descriptor, "w") as file:
         file.write(f"{text}\n")
     temp_path.replace(path)

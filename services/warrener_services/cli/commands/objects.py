@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -17,6 +19,7 @@ from warrener_services.cli.formatting.terminal import (
     print_line,
     print_stderr,
 )
+from warrener_services.cli.local_settings import may_set_up_host
 from warrener_services.cli.options import (
     JsonOption,
     PreviewChangesOption,
@@ -124,35 +127,63 @@ def apply(
     file: Annotated[str, typer.Argument(metavar="FILE", help="A YAML file, or - for stdin.")],
     *,
     dry_run: PreviewChangesOption = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Create or replace the objects that a file defines.
 
     If anything in the file is invalid, nothing changes. Objects that the file does not name are left alone.
+    With a section `server`, root also sets up this host.
     """
     from warrener.core.validation_messages import find_non_json, format_path, format_problems
     from warrener.workflows.loader import build_locator, parse_yaml, read_source_file
     from warrener_services.cli.input_parsing import read_stdin
 
     name = "stdin" if file == "-" else file
-    content, lines = parse_yaml(read_stdin() if file == "-" else read_source_file(Path(file), name), name)
+    text = read_stdin() if file == "-" else read_source_file(Path(file), name)
+    content, lines = parse_yaml(text, name)
     if not isinstance(content, dict):
         raise InvalidWorkflowError([f"{name}: expected a mapping with sections such as targets: or limits:"])
     if problems := format_problems(find_non_json(content), build_locator(name, lines)):
         raise InvalidWorkflowError(problems)
-    with open_client() as client:
-        try:
+    try:
+        if "join" in content or ("server" in content and may_set_up_host()):
+            from warrener_services.cli.installation.server import apply_to_host
+
+            apply_to_host(text, content, project, partial(_approve, dry_run=dry_run, yes=yes, as_json=as_json))
+            return
+        with open_client() as client:
             applied = client.apply(content, project=project, dry_run=dry_run)
-        except InvalidWorkflowError as error:
-            by_path = {format_path(path): line for path, line in lines.items()}
-            located = sorted((_find_line(problem, by_path), problem) for problem in error.problems)
-            raise InvalidWorkflowError(
-                [f"{name}:{line}: {problem}" if line else problem for line, problem in located]
-            ) from error
+    except InvalidWorkflowError as error:
+        by_path = {format_path(path): line for path, line in lines.items()}
+        located = sorted((_find_line(problem, by_path), problem) for problem in error.problems)
+        raise InvalidWorkflowError(
+            [f"{name}:{line}: {problem}" if line else problem for line, problem in located]
+        ) from error
     _print_applied(applied, as_json=as_json)
     for text in applied.omitted:
         print_stderr(f"warning: {text}")
+    if "server" in content:
+        print_stderr("note: no host was changed. Only root on the server can do that, without WARRENER_GATEWAY.")
+
+
+def _approve(plan: ApplyResponse, *, dry_run: bool, yes: bool, as_json: bool) -> bool:
+    """Print the changes to this host and to the objects, and return whether to make them."""
+    changes = [change for change in plan.changes if change.outcome != "unchanged" or change.warnings]
+    if changes or as_json:
+        _print_applied(plan.model_copy(update={"changes": changes, "dry_run": dry_run}), as_json=as_json)
+    else:
+        print_line("There are no changes.")
+    for text in plan.omitted:
+        print_stderr(f"warning: {text}")
+    if not (dry_run or yes) and any(change.outcome == "deleted" for change in changes):
+        if as_json or not sys.stdin.isatty():
+            raise InvalidRequestError("nothing was changed, because this would stop workers; confirm it with --yes")
+        typer.confirm("Stop these workers, and kill their jobs?", abort=True)
+    if changes and not dry_run:
+        print_stderr("Applying these changes ...")
+    return not dry_run
 
 
 def _find_line(problem: str, lines: Mapping[str, int]) -> int:

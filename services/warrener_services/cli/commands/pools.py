@@ -20,6 +20,7 @@ from warrener_services.cli.formatting.terminal import (
     print_result,
     print_stderr,
 )
+from warrener_services.cli.local_settings import is_server_selected
 from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
@@ -82,11 +83,11 @@ def rotate(
     with open_client() as client:
         pool = client.rotate_pool(name, finish=finish)
     if address is None:
-        print_line(f"The pool {name} now accepts only the broker user {pool.users[0]}.{_describe_retired_users(pool)}")
+        print_line(f"The pool {name} now accepts only the broker user {pool.users[0]}.{_retire_users(pool)}")
         return
     print_stderr(f"The pool {name} now accepts the broker user {pool.users[0]}.")
-    _print_new_user(pool, address)
-    print_stderr(f"3. When all of them have restarted, run:\n     warrener admin pools rotate {name} --finish")
+    _update_server(pool, pool.users[0]) if is_server_selected() else _print_new_user(pool, address)
+    print_stderr(f"When all of its workers have restarted, run:\n     warrener admin pools rotate {name} --finish")
 
 
 @pools.command()
@@ -99,7 +100,7 @@ def revoke(name: _PoolArgument, *, as_json: JsonOption = False) -> None:
     """
     with open_client() as client:
         pool = client.revoke_pool(name)
-    print_result(pool, f"The pool {name} is revoked.{_describe_retired_users(pool)}", as_json=as_json)
+    print_result(pool, f"The pool {name} is revoked.{_retire_users(pool)}", as_json=as_json)
 
 
 def _print_new_user(pool: WorkerPoolView, address: SplitResult) -> None:
@@ -121,6 +122,17 @@ def _describe_projects(pool: WorkerPoolView) -> str:
     return ", ".join(pool.projects) or "no project"
 
 
-def _describe_retired_users(pool: WorkerPoolChangeResponse) -> str:
+def _update_server(pool: WorkerPoolView, new_user: str | None = None) -> None:
+    from warrener_services.cli.installation.server import apply_pool_change
+
+    for change in apply_pool_change(pool.name, new_user):
+        print_stderr("\n  ".join([f"{change.object} {change.outcome}", *change.differences]))
+
+
+def _retire_users(pool: WorkerPoolChangeResponse) -> str:
+    """Delete a pool's old broker users if this host is the server, or else return the advice to do so."""
+    if is_server_selected():
+        _update_server(pool)
+        return ""
     commands = "".join(f"\n  rabbitmqctl delete_user {user}" for user in pool.retired_users)
     return commands and f" To close the old connections, run on the broker's host:{commands}"

@@ -1,0 +1,103 @@
+"""Backs up the server of an installation file, and restores it on an empty host.
+
+In addition to the contents of every backup, such a backup has:
+
+    server/applied.yaml   the installation file
+    server/inputs.json    the files that it names, such as the certificate, by path
+    server/services.tar   the secrets of webhooks
+    server/pools/*.tar    the stored files, secrets and SSH keys of each pool on the server
+
+Jobs can write to a pool's directory, so `tar` always runs as the pool's user.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+from warrener.api.installation import SERVER_HOST
+from warrener.config.settings import Settings
+from warrener_services.cli.backup import SERVER_DIR, VerifiedBackup, create_backup, restore_backup
+from warrener_services.cli.installation import units as layout
+from warrener_services.cli.installation.host import HostUpdate, lock_host, run, write_file
+from warrener_services.cli.installation.server import (
+    SERVER_PACKAGES,
+    create_database,
+    load_installation,
+    read_applied_file,
+    update_server,
+)
+from warrener_services.cli.installation.units import HostFile, Installation
+
+
+def back_up_server(settings: Settings, directory: Path | None) -> VerifiedBackup:
+    """Back up the server. Without a directory, add to the daily backups, and then delete the oldest of them."""
+    installation = load_installation(read_applied_file())
+    backups = installation.server.backups
+    target = directory or Path(backups.directory, f"{datetime.now(UTC):%Y-%m-%dT%H%M%SZ}")
+    created = asyncio.run(create_backup(settings, target, partial(_copy_server_files, installation)))
+    if directory is None:
+        earlier = sorted(set(target.parent.glob("????-??-??T??????Z")) - {target}, reverse=True)
+        for old in earlier[backups.keep - 1 :]:
+            shutil.rmtree(old)
+    return created
+
+
+def _copy_server_files(installation: Installation, target: Path) -> list[str]:
+    """Fill the directory `server` of a backup, and return the locations of the data that it does not hold."""
+    (target / "pools").mkdir(parents=True)
+    shutil.copy(layout.APPLIED_FILE, target)
+    write_file(target / "inputs.json", HostFile(json.dumps(installation.inputs), "root"))
+    has_files = installation.server.backups.stored_files
+    for state in (layout.STATE_DIR / "services", *layout.STATE_DIR.glob("pools/*")):
+        names = ["secrets", "ssh", "site/site-id", "site/owners", *["site/store"] * has_files]
+        with (target / f"{state.relative_to(layout.STATE_DIR)}.tar").open("wb") as file:
+            run(
+                "tar", "--create", "--format=posix", "--exclude=site/store/*/incoming", "-C", state, "--files-from=-",
+                input="\n".join(name for name in names if (state / name).exists()),
+                user=state.owner(), stdout=file, accepted=(0, 1),  # With 1, a file has changed or was deleted.
+            )  # fmt: skip
+    omitted = [installation.server.settings.get(key, "") for key in ("storage", "secrets")]
+    for name, pool in installation.pools.items():
+        omitted += [pool.settings.get(key, "") for key in ("storage", "site_root", "stage_roots", "secrets", "ssh")]
+        omitted += [
+            f"{host}:{layout.STATE_DIR}/pools/{name}" for host in pool.hosts if host != SERVER_HOST or not has_files
+        ]
+    return sorted({*omitted} - {""})
+
+
+def restore_server(backup: VerifiedBackup) -> int:
+    """Make this host the server of a backup, and start its services. Return the restore number.
+
+    A certificate or password file that exists is kept, because it may be newer. The file's objects are not applied,
+    because the database has them with all later changes.
+    """
+    source, update = backup.directory / SERVER_DIR, HostUpdate()
+    with lock_host(SERVER_PACKAGES):
+        applied = source / layout.APPLIED_FILE.name
+        inputs = json.loads((source / "inputs.json").read_text())
+        update.update_files(
+            {Path(path): HostFile(text, "root") for path, text in inputs.items() if not Path(path).exists()}
+        )
+        installation = load_installation(read_applied_file(applied), backup.directory / "keys")
+        configured = layout.build_root_settings(installation)
+        settings = Settings.read(**{key: configured.get(key) for key in ("state", "keys", "store", "archive")})
+        run("systemctl", "stop", "warrener-pool-*", *(f"warrener-{name}.*" for name in layout.SERVICES))
+        for archive in sorted(source.rglob("*.tar")):
+            state = layout.STATE_DIR / archive.relative_to(source).with_suffix("")
+            update.create_user(
+                user := layout.SERVICE_USER if archive.parent == source else f"warrener-{state.name}", state
+            )
+            with archive.open("rb") as file:
+                run("tar", "--extract", "--preserve-permissions", "-C", state, user=user, stdin=file)
+        create_database(installation)
+        number = asyncio.run(restore_backup(settings, backup))
+        if settings.archive_dir.exists():
+            run("chown", "--recursive", f"{layout.SERVICE_USER}:", settings.archive_dir)
+        write_file(layout.APPLIED_FILE, HostFile(applied.read_text(), "root"))
+        update_server(update, installation)
+    return number

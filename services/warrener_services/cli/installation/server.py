@@ -1,0 +1,275 @@
+"""Applies an installation file on the server: the database, the broker, the services, the objects and the pools."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+import ssl
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from typing import TypeVar
+
+from pydantic import BaseModel, ValidationError
+
+from warrener.api.admin import ApplyRequest, ApplyResponse, ObjectChange
+from warrener.api.installation import SERVER_HOST, ServerDefinition
+from warrener.api.pools import PoolDefinition
+from warrener.api.users import ProjectSections
+from warrener.broker.permissions import SERVICE_PERMISSIONS, BrokerUser, get_pool_permissions
+from warrener.client.sync_client import Client
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, UnauthenticatedError, UnavailableError
+from warrener.core.json_utils import Json
+from warrener.core.pools import DEFAULT_POOL, parse_pool_user
+from warrener.core.validation_messages import convert_validation_error, format_problems
+from warrener.db import migrations
+from warrener.db.rows.pools import PoolRow
+from warrener.db.store import open_store
+from warrener.messages.signing import create_keys
+from warrener_services.cli.broker_users import build_installation_definitions
+from warrener_services.cli.formatting.terminal import print_stderr
+from warrener_services.cli.input_parsing import read_mapping
+from warrener_services.cli.installation import units as layout
+from warrener_services.cli.installation.host import (
+    WORKER_PACKAGES,
+    HostUpdate,
+    compute_digest,
+    lock_host,
+    run,
+    wait_for,
+    write_file,
+)
+from warrener_services.cli.installation.units import HostFile, Installation, JoinDefinition
+
+M = TypeVar("M", bound=BaseModel)
+
+SERVER_PACKAGES = {"psql": "postgresql", "rabbitmqctl": "rabbitmq-server", "nginx": "nginx", **WORKER_PACKAGES}
+_CREATE_DATABASE = r"""
+SET log_min_error_statement = panic;
+SELECT 'CREATE ROLE warrener' WHERE to_regrole('warrener') IS NULL \gexec
+ALTER ROLE warrener LOGIN PASSWORD :'password';
+SELECT 'CREATE DATABASE warrener OWNER warrener ENCODING UTF8 TEMPLATE template0'
+    WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = 'warrener') \gexec
+"""
+
+
+def apply_to_host(
+    text: str, file: Mapping[str, Json], project: str | None, approve: Callable[[ApplyResponse], bool]
+) -> None:
+    """Apply an installation file or a join file to this host.
+
+    Args:
+        text: The file as it was written.
+        file: Its content.
+        project: The project of its sources and subscriptions.
+        approve: Is called with the differences before anything changes, and returns whether to apply them.
+
+    Raises:
+        InvalidWorkflowError: If the file is invalid. Each problem starts with its path in the file.
+    """
+    plan = HostUpdate(is_dry_run=True)
+    if "join" in file:
+        join = _parse(JoinDefinition, file["join"], "join")
+        with lock_host(WORKER_PACKAGES):
+            plan.join(join)
+            if approve(ApplyResponse(changes=plan.changes)):
+                HostUpdate().join(join)
+        return
+    with lock_host(SERVER_PACKAGES):
+        installation = load_installation(file)
+        with Client(layout.GATEWAY_URL, token=installation.token, project=project) as client:
+            objects = {name: section for name, section in file.items() if name != "server"}
+            objects["pools"] = {name: {"projects": [name]} for name in installation.pools} | file.get("pools", {})
+            try:
+                preview = client.apply(objects, dry_run=True)
+            except (UnavailableError, UnauthenticatedError):
+                if layout.APPLIED_FILE.exists():
+                    print_stderr("note: the gateway cannot be asked, so existing objects are shown as new.")
+                preview = asyncio.run(_apply_to_empty_database(objects))
+
+            def apply_objects() -> None:
+                client.apply(objects)
+                write_file(layout.APPLIED_FILE, HostFile(text, "root"))
+
+            update_server(plan, installation)
+            if approve(ApplyResponse(changes=[*preview.changes, *plan.changes], omitted=preview.omitted)):
+                update_server(HostUpdate(), installation, apply_objects)
+
+
+def apply_pool_change(pool: str, new_user: str | None) -> list[ObjectChange]:
+    """Update the broker, the workers and the join files after a pool has been rotated or revoked."""
+    with lock_host(SERVER_PACKAGES):
+        update_server(update := HostUpdate(), installation := load_installation(read_applied_file()))
+    if new_user and not (pool in installation.pools and installation.pools[pool].hosts):
+        url = installation.get_broker_url(new_user, is_local=False)
+        update.record(f"pool/{pool}", "changed", [f"start its workers with WARRENER_BROKER={url}"])
+    return update.changes
+
+
+def read_applied_file(path: Path = layout.APPLIED_FILE) -> Mapping[str, Json]:
+    """Return the content of the installation file that was applied last."""
+    return read_mapping(str(path))
+
+
+def load_installation(file: Mapping[str, Json], keys_dir: Path = layout.KEYS_DIR) -> Installation:
+    """Validate the host's part of a file, and read the files that it names. Missing keys are generated, not stored."""
+    server, inputs, problems = _parse(ServerDefinition, file["server"], "server"), {}, []
+    for location, path in layout.list_input_files(server).items():
+        try:
+            inputs[path] = Path(path).read_text()
+        except (OSError, ValueError) as error:
+            problems.append(
+                f"server.{'.'.join(location)}: cannot read {path}: {getattr(error, 'strerror', 'not text')}"
+            )
+    if server.tls is None or not server.url.startswith("https:"):
+        problems.append("server: write a url with https://, and add tls: {certificate: FILE, key: FILE}")
+    elif not problems:
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(server.tls.certificate, server.tls.key, "")
+        except ssl.SSLError:
+            problems.append("server.tls: expected a certificate and its unencrypted key, both in PEM format")
+    pools = _list_pools(file)
+    problems += (
+        f"{'pools' if name in file.get('pools', ()) else 'projects'}.{name}: this name is too long for a Unix user; "
+        f"use a pool whose name has at most {layout.MAX_POOL_NAME_CHARS} characters"
+        for name in pools
+        if len(name) > layout.MAX_POOL_NAME_CHARS
+    )
+    if problems:
+        raise InvalidWorkflowError(problems)
+    with TemporaryDirectory() as scratch:
+        create_keys(Path(scratch))
+        keys = {path.name: path.read_text() for path in Path(scratch).iterdir()}
+    keys[layout.PASSWORDS_KEY] = secrets.token_hex(32)
+    stored = {name: (keys_dir / name).read_text() for name in keys if (keys_dir / name).exists()}
+    if stored and (missing := keys.keys() - stored.keys() - {layout.PASSWORDS_KEY}):
+        raise InvalidRequestError(
+            f"{keys_dir / min(missing)} is missing; copy it from a backup, or run: warrener admin keys {keys_dir}"
+        )
+    return Installation(server, pools, keys | stored, inputs)
+
+
+def _list_pools(file: Mapping[str, Json]) -> dict[str, PoolDefinition]:
+    """Return the file's pools, and one for each project that none of them serves."""
+    sections = _parse(ProjectSections, {name: file[name] for name in ProjectSections.model_fields if name in file})
+    own = {
+        name: PoolDefinition(projects=[name])
+        for name in sections.projects
+        if not any(pool.projects is None or name in pool.projects for pool in sections.pools.values())
+    }
+    if taken := sorted(own.keys() & sections.pools.keys()):
+        raise InvalidWorkflowError([f"projects.{name}: no pool serves it; list it in a pool" for name in taken])
+    return own | sections.pools
+
+
+def _parse(model: type[M], content: Json, *path: str) -> M:
+    try:
+        return model.model_validate(content)
+    except ValidationError as error:
+        problems = (problem for problem, _ in convert_validation_error(error, model, path))
+        raise InvalidWorkflowError(format_problems(problems)) from None
+
+
+async def _apply_to_empty_database(objects: dict[str, Json]) -> ApplyResponse:
+    """Validate the objects as the gateway would, while there is none."""
+    from warrener.broker.factory import open_broker
+    from warrener.core.clock import DatabaseSyncedClock, SystemClock
+    from warrener_services.gateway.context import GatewayContext
+    from warrener_services.gateway.kinds.apply import apply_file
+
+    with TemporaryDirectory() as scratch:
+        async with open_store(f"sqlite:///{scratch}/db") as store, open_broker("memory://", name="apply") as broker:
+            await store.migrate(shards=1)
+            clock = DatabaseSyncedClock(SystemClock(), store.now)
+            gateway = GatewayContext(store, broker, clock, Random(), "apply", shards=1)  # noqa: S311
+            gateway.secrets = layout.STATE_DIR / "services/secrets"
+            return await apply_file(gateway, ApplyRequest(file=objects, dry_run=True))
+
+
+def update_server(
+    update: HostUpdate, installation: Installation, apply_objects: Callable[[], None] = lambda: None
+) -> None:
+    """Bring the server up to date. `apply_objects` is called when the gateway runs, before any pool is changed."""
+    broker, services, files = layout.build_server_units(installation)
+    if not update.is_dry_run:
+        layout.CONFIG_DIR.mkdir(exist_ok=True)
+        layout.KEYS_DIR.mkdir(mode=0o700, exist_ok=True)
+    update.update_files({layout.KEYS_DIR / name: HostFile(text, "root") for name, text in installation.keys.items()})
+    try:
+        pool_users = _read_pool_users(installation)
+    except UnavailableError:
+        pool_users = {name: PoolRow(name).users for name in installation.pools}
+        if update.record("database/warrener", "changed" if layout.APPLIED_FILE.exists() else "created"):
+            create_database(installation)
+            pool_users = _read_pool_users(installation)
+    update.update_files(files)
+    update.update_units([broker])
+    _update_broker_users(update, installation, pool_users)
+    update.disable_packaged_agent()
+    update.update_units(services)
+    if not update.is_dry_run:
+        wait_for("warrener-gateway", lambda _: _is_gateway_ready(installation))
+        apply_objects()
+        if (current := _read_pool_users(installation)) != pool_users:
+            _update_broker_users(update, installation, pool_users := current)
+    update.update_pools(layout.build_join(installation, SERVER_HOST, pool_users))
+    # A host that has lost its last pool keeps a join file, with which it stops its workers.
+    hosts = {host for pool in installation.pools.values() for host in pool.hosts} - {SERVER_HOST}
+    for host in sorted(hosts | {path.stem for path in layout.HOSTS_DIR.glob("*.yaml")}):
+        text = json.dumps(
+            {"join": layout.build_join(installation, host, pool_users).model_dump()}, indent=2, sort_keys=True
+        )
+        hint = f"next, run: ssh root@{host} warrener admin apply - < {(path := layout.HOSTS_DIR / f'{host}.yaml')}"
+        update.update_files({path: HostFile(text, "root")}, hint)
+
+
+def create_database(installation: Installation) -> None:
+    """Create the database and its user unless they exist, and set the password."""
+    run("systemctl", "enable", "--now", "postgresql")
+    script = f"\\set password {installation.derive_password('database')}\n{_CREATE_DATABASE}"
+    run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--set=VERBOSITY=terse", user="postgres", input=script)
+
+
+def _read_pool_users(installation: Installation) -> dict[str, list[str]]:
+    """Return the broker users of the pools that are active, or that the file will create."""
+
+    async def read() -> dict[str, PoolRow]:
+        async with open_store(installation.store_url) as store:
+            if await store.read_raw(migrations.get_current_revision) is None:
+                return {}
+            if await store.read_raw(migrations.is_up_to_date):
+                await store.read_raw(migrations.check_schema)  # The services would not start again.
+            return (await store.read(lambda tx: tx.pools.load())).rows
+
+    rows = {name: PoolRow(name) for name in installation.pools} | asyncio.run(read())
+    if DEFAULT_POOL in rows.keys() - installation.pools.keys() and rows[DEFAULT_POOL].user_number == 1:
+        del rows[DEFAULT_POOL]  # Nobody has asked for its password.
+    return {name: row.users for name, row in rows.items() if row.revoked_at is None}
+
+
+def _update_broker_users(update: HostUpdate, installation: Installation, pool_users: Mapping[str, list[str]]) -> None:
+    """Create the users of services and pools, and delete `guest` and retired pool users. Others are left alone."""
+    wanted = {f"warrener-{service}": SERVICE_PERMISSIONS[service] for service in layout.SERVICES}
+    wanted |= {user: get_pool_permissions(pool) for pool, users in pool_users.items() for user in users}
+    users = [BrokerUser(name, installation.derive_password(name), wanted[name]) for name in sorted(wanted)]
+    found = set[str]()
+    with suppress(*[UnavailableError] * update.is_dry_run):  # The broker may not have been started yet.
+        found = {row["user"] for row in json.loads(run("rabbitmqctl", "list_users", "--formatter=json"))}
+    retired = sorted(name for name in found - wanted.keys() if name == "guest" or parse_pool_user(name))
+    lines = [f"+ {name}" for name in sorted(wanted.keys() - found)] + [f"- {name}" for name in retired]
+    stamp, digest = layout.UNITS_DIR / "rabbitmq-server/imported", compute_digest(users)
+    if (lines or not stamp.exists() or stamp.read_text() != digest) and update.record("broker/users", "changed", lines):
+        run("rabbitmqctl", "import_definitions", input=json.dumps(build_installation_definitions(layout.VHOST, users)))
+        for name in retired:
+            run("rabbitmqctl", "delete_user", name)
+        write_file(stamp, HostFile(digest, "root"))
+
+
+def _is_gateway_ready(installation: Installation) -> bool:
+    with suppress(UnavailableError), Client(layout.GATEWAY_URL, token=installation.token) as client:
+        client.apply({}, dry_run=True)
+        return True
+    return False
