@@ -52,6 +52,7 @@ def _examples(language: str) -> list[ParameterSet]:
         if content == language
         and not text.startswith("routes:\n")  # Alert routes are checked in tests/unit/gossip/alerting/test_routes.py.
         and not text.startswith("# values.yaml\n")  # These are checked in tests/integration/test_helm_templates.py.
+        and (language, page.name) != ("yaml", "shared-installation.md")  # tests/e2e/test_shared_installation.py
     ]
 
 
