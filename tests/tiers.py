@@ -150,6 +150,9 @@ REQUIREMENTS = {
         skip_reason=_unless_installed("Prometheus", "promtool", "prometheus"),
     ),
     "samtools": Requirement("needs bwa, samtools and bcftools", Tier.STANDARD, skip_reason=_unless_samtools),
+    "sandbox": Requirement(
+        "needs Bubblewrap", Tier.STANDARD, skip_reason=_unless_installed("Bubblewrap", "bwrap", "sandbox")
+    ),
     "strace": Requirement("needs strace", Tier.STANDARD, skip_reason=_unless_installed("strace", "strace", "strace")),
     "snakemake": Requirement("needs Snakemake", Tier.ALL, skip_reason=_unless_snakemake),
     "browser": Requirement("needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing),

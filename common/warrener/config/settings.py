@@ -132,6 +132,12 @@ class WorkerSettings(CommonSettings):
     Slurm jobs inherit the environment on the login node unless this is explicitly false for a worker on that node.
     They inherit variables that look like credentials from such a worker only if it is true.
     """
+    sandbox: bool = False
+    """Whether the jobs and package installers on this host run under Bubblewrap.
+
+    They then see only the system's software, their own directories and their project's staging roots, and cannot read
+    the worker's credentials. A worker that cannot create the sandbox does not start.
+    """
     max_suspension: PositiveDuration = timedelta(hours=12)
     """How long a job on this host stays suspended while no scheduler extends its lease, before it is killed.
 

@@ -19,11 +19,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from warrener.core.ids import RunId
+from warrener.core.system import open_input_pipe
 from warrener.environments.lifecycle import (
     EnvironmentIntegrityChecker,
+    get_sandbox_marker,
     is_complete,
     is_damaged,
     list_uses,
@@ -35,6 +37,10 @@ from warrener.environments.lifecycle import (
 )
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.threads import run_in_thread
+from warrener.fs.tree_removal import remove_tree
+
+if TYPE_CHECKING:
+    from warrener.targets.sandbox import Sandbox
 
 _PACKAGE_LIST = ".packages"
 _MAX_PACKAGE_LIST_BYTES = 1 << 24
@@ -167,6 +173,37 @@ class EnvironmentAgent:
         command, _ = self._commands.pop(key)
         command.cancel()
         await asyncio.gather(command, return_exceptions=True)
+
+
+class SandboxedEnvironmentAgent(EnvironmentAgent):
+    """Runs every command in a sandbox, in which it can write only its builds. `scratch` is removed at the end."""
+
+    def __init__(self, envs_dir: Path, checker: EnvironmentIntegrityChecker, sandbox: Sandbox, scratch: Path) -> None:
+        super().__init__(envs_dir, checker)
+        self._sandbox, self._scratch = sandbox, scratch
+
+    async def close(self) -> None:
+        await super().close()
+        with suppress(OSError):
+            await run_in_thread(remove_tree, str(self._scratch))
+
+    async def describe(self) -> dict[str, Any]:
+        return await super().describe() | {"environ": self._sandbox.select_env(is_installer=True)}
+
+    async def start_command(self, key: str, argv: Sequence[str], environ: Mapping[str, str], path: str | None) -> None:
+        builds, output = [*map(Path, self._builds)], _OutputQueue(_MAX_BUFFERED_CHUNKS)
+        for directory in builds:
+            await run_in_thread(get_sandbox_marker(directory).touch)
+        prefix = await run_in_thread(self._sandbox.build_command, self._scratch, [*self._had_uses], builds)
+        options = [word for pair in environ.items() for word in ("--setenv", *pair)]
+        if any("\0" in word for word in options):  # What follows would be an option of the sandbox.
+            raise OSError("an environment variable contains NUL")
+        options_fd = open_input_pipe(os.fsencode("\0".join([*options, ""])))
+        command = [*prefix, "--args", str(options_fd), "--chdir", path or "/", "--", *argv]
+        inherited = [options_fd, *(lock for lock, _ in self._builds.values())]
+        task = asyncio.create_task(_run_command(command, {}, "/", inherited, output))
+        task.add_done_callback(lambda _: os.close(options_fd))
+        self._commands[key] = task, output
 
 
 def _iter_candidate_dirs(envs_dir: Path, key: str) -> Iterator[Path]:

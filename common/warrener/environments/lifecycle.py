@@ -54,6 +54,11 @@ def get_project_marker(project: str) -> str:
     return f".project-{project}"
 
 
+def get_sandbox_marker(directory: Path) -> Path:
+    """Return the file that says that untrusted code has built an environment, and may have forged the markers in it."""
+    return directory.with_name(f".{directory.name}.sandboxed")
+
+
 def is_complete(directory: Path, digest: str) -> bool:
     """Return whether the directory is a complete environment with this digest."""
     try:

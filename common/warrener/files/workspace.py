@@ -375,7 +375,10 @@ class Workspace:
         return os.path.realpath(self._path)
 
     def _get_job_dir(self, plan: WorkspacePlan) -> str:
-        return plan.project_dir or f"{self._real_dir}/files/{_get_nesting(entry.path for entry in plan.inputs)}"[:-1]
+        path = f"{self._real_dir}/files/{_get_nesting(entry.path for entry in plan.inputs)}"[:-1]
+        if path.endswith(".job") and os.path.realpath(path) != path:
+            raise OSError("the job has replaced its directory with a link")
+        return plan.project_dir or path
 
     def _read(self, name: str) -> Any:
         with open_regular_fd(f"{self._path}/{name}") as descriptor:

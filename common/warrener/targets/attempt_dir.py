@@ -291,6 +291,7 @@ def encode_spec(job: Job, output: Path | str, groups: Sequence[Path]) -> bytes:
     if job.container is not None:
         container = job.container._asdict() | job.container.resources._asdict() | {"secret_names": [*job.secrets]}
         records.append(f"container={json.dumps(container)}")
+    records += [f"sandbox={argument}" for argument in job.sandbox]
     records += [f"cgroup={group}" for group in groups]
     if job.resources.memory_bytes is not None:
         records.append(f"max_memory_bytes={job.resources.memory_bytes}")

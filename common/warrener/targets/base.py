@@ -169,6 +169,8 @@ class Job:
     checkpoint: CheckpointConfig | None = None
     container: JobContainer | None = None
     """The image to run in. A target that cannot run containers must reject a job that has one."""
+    sandbox: Sequence[str] = ()
+    """The result of `Sandbox.build_command`, if the commands must run in a sandbox. Only the local target gets one."""
     resources: JobResources = DEFAULT_RESOURCES
     """The resources that the job may use. The target enforces the limits that it supports."""
     options: Mapping[str, str] = field(default_factory=dict)

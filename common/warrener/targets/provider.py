@@ -11,7 +11,8 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Any, ClassVar, Final, NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from pydantic import BaseModel, ConfigDict
 
@@ -30,6 +31,9 @@ from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups
 from warrener.targets.host_checks import HostCommandResult, evaluate_host, get_base_env, inspect_host, run_command
 from warrener.targets.local import LocalTarget
+
+if TYPE_CHECKING:
+    from warrener.targets.sandbox import Sandbox
 
 HOST_SUBJECT: Final = "job host"
 """The subject of the finding that says whether the target can be reached."""
@@ -93,6 +97,19 @@ class TargetProvider(ABC, AsyncCloseable):
         self.worker = worker
         self.site = SiteLayout(settings.site, settings.site_dir)
         self.default_slots = settings.slots
+
+    @cached_property
+    def sandbox(self) -> Sandbox | None:
+        """The sandbox for users' code, if the worker has one and that code would see the worker's files.
+
+        The first use blocks, and raises `InvalidSettingsError` if the sandbox cannot protect the worker.
+        """
+        if not self.settings.sandbox or self.is_remote:
+            return None
+        from warrener.targets.sandbox import Sandbox
+
+        (sandbox := Sandbox(self.settings)).verify()
+        return sandbox
 
     @classmethod
     def resolve_settings(cls, settings: Settings) -> Settings:

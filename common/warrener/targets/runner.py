@@ -38,7 +38,7 @@ are killed.
 **Resources.** Limits are enforced by cgroups, if the worker has created them. The runner stays outside the cgroups so
 that it survives to report what happened. Without cgroups, it kills a job whose resident memory exceeds the limit.
 
-**Containers.** A subclass in `container_runner.py` runs the jobs that have an image.
+**Containers.** Subclasses in `container_runner.py` and `sandbox_runner.py` run the jobs with an image or a sandbox.
 
 **Leases.** When its lease expires, a job is suspended, because its task may now start elsewhere. It continues if the
 lease is extended after all. Otherwise it is killed without running again, not even to handle a signal.
@@ -708,13 +708,14 @@ class JobRunner:
                 )
             if b"SSH_CLIENT" in self._env and self._env.get(b"SHLVL", b"0") == b"0":
                 self._env[b"SHLVL"] = b"1"  # Otherwise `bash -c` assumes that sshd has started it, and runs ~/.bashrc.
-            execute(self._argv, self._env)
+            self._execute(error_write_fd)
         except OSError as error:
-            exists = step == b"command" and b"/" in self._argv[0] and os.access(self._argv[0], os.F_OK)
-            error_number = NO_INTERPRETER if exists and isinstance(error, FileNotFoundError) else error.errno or 0
-            os.write(error_write_fd, b"%s %d" % (step, error_number))
+            report_start_error(error_write_fd, step, self._argv[0], error)
         finally:
             os._exit(127)
+
+    def _execute(self, error_fd: int) -> None:  # noqa: ARG002 - a sandbox passes it on
+        execute(self._argv, self._env)
 
     def _supervise(self) -> None:
         last_heartbeat = last_stop_check = last_preemption_check = time.monotonic()
@@ -1058,6 +1059,13 @@ def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
     raise refused or missing or FileNotFoundError
 
 
+def report_start_error(file: int, step: bytes, program: bytes, error: OSError) -> None:
+    """Tell the runner why its child cannot become the command."""
+    exists = step == b"command" and b"/" in program and os.access(program, os.F_OK)
+    number = NO_INTERPRETER if exists and isinstance(error, FileNotFoundError) else error.errno or 0
+    os.write(file, b"%s %d" % (step, number))
+
+
 def read_bytes(name: str, maximum: int) -> bytes:
     """Return up to `maximum` bytes of a file, or nothing if it is missing or is not a regular file."""
     try:
@@ -1333,9 +1341,11 @@ def notify_worker(file: int, text: str) -> None:
 
 def create_runner(spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> JobRunner:
     """Return the runner for the attempt in the current directory."""
-    if "container" not in spec:
-        return JobRunner(spec, secrets, wakeup)
-    runner_class: type[JobRunner] = __import__("container_runner").ContainerJobRunner
+    runner_class = JobRunner
+    if "container" in spec:
+        runner_class = __import__("container_runner").ContainerJobRunner
+    elif "sandbox" in spec:
+        runner_class = __import__("sandbox_runner").SandboxJobRunner
     return runner_class(spec, secrets, wakeup)
 
 

@@ -15,7 +15,7 @@ from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, RECREATE_SUFFIX, TaskKind
-from warrener.environments.agent import EnvironmentAgent
+from warrener.environments.agent import EnvironmentAgent, SandboxedEnvironmentAgent
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
 from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
 from warrener.environments.lifecycle import EnvironmentIntegrityChecker
@@ -37,7 +37,7 @@ class EnvironmentTaskExecutor:
     kind = TaskKind.ENV
 
     def __init__(self, provider: TargetProvider) -> None:
-        self._provider = provider
+        self._provider, self._sandbox = provider, provider.sandbox
         self._checker = EnvironmentIntegrityChecker()
         self._builders: dict[str, EnvironmentBuilder] = {}
 
@@ -83,7 +83,7 @@ class EnvironmentTaskExecutor:
             try:
                 if self._provider.default_image:
                     return await self._resolve_image(assignment, spec)
-                async with self._open_agent() as call:
+                async with self._open_agent(assignment, request.manager) as call:
                     host = await EnvironmentHost.connect(
                         call, assignment.log, is_remote=self._provider.is_remote, run_id=assignment.dispatch.run
                     )
@@ -135,12 +135,20 @@ class EnvironmentTaskExecutor:
         return BuiltEnvironment(Path(), [image.identity], None, {"engine": "", "image": image.reference}, reused=True)
 
     @asynccontextmanager
-    async def _open_agent(self) -> AsyncIterator[AgentCall]:
+    async def _open_agent(self, assignment: AssignedAttempt, manager: str) -> AsyncIterator[AgentCall]:
         if self._provider.is_remote:
             async with self._provider.open_environment_agent() as call:
                 yield call
             return
-        agent = EnvironmentAgent(self._provider.site.environments_dir, self._checker)
+        site = self._provider.site
+        agent = EnvironmentAgent(site.environments_dir, self._checker)
+        if self._sandbox is not None and manager == "container":
+            from warrener.targets.sandbox import confine_container
+
+            confine_container(assignment.dispatch)
+        elif self._sandbox is not None:
+            scratch = site.get_attempt_work_dir(assignment.ref)
+            agent = SandboxedEnvironmentAgent(site.environments_dir, self._checker, self._sandbox, scratch)
         try:
             yield agent.call
         finally:

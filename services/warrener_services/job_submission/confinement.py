@@ -1,4 +1,4 @@
-"""Decides which image and which files a job gets in a worker pool that requires containers.
+"""Decides which image and which files a job gets in a sandbox, or in a worker pool that requires containers.
 
 An engine resolves the source of a mount when each step starts, long after the worker could have checked it. A confined
 job therefore gets only mounts whose paths no submitter can change: its own directories, and whole staging roots, in
@@ -15,13 +15,28 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN
 from warrener.environments.images import SIF_NAME, get_engine_marker
-from warrener.environments.lifecycle import get_project_marker
+from warrener.environments.lifecycle import get_project_marker, get_sandbox_marker
 from warrener.files.local_access import LocalAccess
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import ContainerMount
+from warrener.targets.sandbox import Sandbox
 from warrener.workflows.spec.confinement import build_confinement_error
-from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
-from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
+from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec
+from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE, get_checkpoint_dir
+
+
+def build_sandbox(sandbox: Sandbox, site: SiteLayout, dispatch: Dispatch, spec: JobSpec, sdk_dir: Path) -> list[str]:
+    """Return the `sandbox` of a job whose inputs have been staged. This blocks."""
+    work_dir, project = site.get_attempt_work_dir(dispatch.ref), dispatch.project
+    readable = [work_dir / "support", site.code_dir / project, sdk_dir] if spec.function else []
+    readable += [site.get_store_dir(project)] if spec.input_mode == "symlink" else []
+    if spec.environment is not None:  # A submitter can forge its path. The job reports an environment that it lacks.
+        directory = site.environments_dir / Path(spec.environment.path).name
+        readable += [directory] if os.path.lexists(directory / get_project_marker(project)) else []
+    writable = [work_dir / "files", work_dir / "results", site.outputs_dir / dispatch.ref.file_name]
+    writable += [get_checkpoint_dir(site, dispatch)] if spec.checkpoint else []
+    return sandbox.build_command(work_dir, readable, writable)
 
 
 def check_image(environment: EnvironmentTaskOutput | None, site: SiteLayout, project: str) -> None:
@@ -40,6 +55,7 @@ def check_image(environment: EnvironmentTaskOutput | None, site: SiteLayout, pro
         found = REFERENCE_PATTERN.fullmatch(image)
         is_exact = bool(DIGEST_PATTERN.fullmatch(image) or (found and found["registry"] and found["digest"]))
         is_valid = is_exact and engine in ("docker", "docker-rootless", "podman")
+    is_valid = is_valid and bool(directory.name) and not get_sandbox_marker(directory).exists()
     if not is_valid or directory.parent not in (site.environments_dir.absolute(), site.environments_dir.resolve()):
         raise build_confinement_error("its image was not pulled by an env task at this site; submit a new run")
     if not all(

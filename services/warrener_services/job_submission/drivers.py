@@ -22,9 +22,11 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.json_utils import Json
 from warrener.files.delivery import open_delivery
+from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, Manifest, PathPatterns, overlay
 from warrener.files.run_files import LocalStore, RunFiles
 from warrener.files.uploads import place_files
+from warrener.files.workspace import get_job_dir
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer, TaskFiles
 from warrener.messages.turns import HistoryPage
@@ -249,8 +251,11 @@ class DriverProcesses:
         entries = [e for e in selected if not e.is_in_project and e.path.partition("/")[0] != VALUES_DIR]
         await files.fetch(entries)
 
+        own = (get_job_dir(self._files.host.site, process.assignment.ref, ()),)
+        access = LocalAccess(own, own, trusts_workflows=self._files.sandbox is None)  # A link must not lead out of it.
+
         def deliver() -> Mapping[str, Path]:
-            with open_delivery(Path(process.started.job.directory), files.local) as delivery:
+            with open_delivery(Path(process.started.job.directory), files.local, access=access) as delivery:
                 delivery.place(
                     entries,
                     is_stale=lambda path: path in paths and view.is_left_over(path, outputs),

@@ -193,7 +193,7 @@ class JobExecutor:
 
         is_local = isinstance(self._target, LocalTarget) and not self._is_remote
         is_plain = not (spec.is_driver or apply_default_image(spec, self._default_image).is_in_container)
-        return is_local and is_plain
+        return is_local and is_plain and self._files.sandbox is None
 
     async def _check_inputs(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> tuple[str, list[str]]:
         """Return the undeclared inputs of a finished job as a problem, if its run checks them, and warnings."""
@@ -203,7 +203,13 @@ class JobExecutor:
             from warrener_services.job_submission.input_check import check_inputs
 
             return await check_inputs(self._files, dispatch, spec, {**self._inherited_env.select(None), **job.env})
-        place = "in a container" if spec.is_in_container else "on a target other than `local`"
+        place = (
+            "in a container"
+            if spec.is_in_container
+            else "in a sandbox"
+            if self._files.sandbox
+            else "on a target other than `local`"
+        )
         return "", [f"its inputs were not checked, because it ran {place}"]
 
     async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec, job: Job) -> Job:
@@ -221,6 +227,13 @@ class JobExecutor:
         await self._checkpoints.restore(assignment, report)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
+        if self._files.sandbox is not None and job.container is None:
+            from warrener_services.job_submission.confinement import build_sandbox
+
+            sdk_dir = self._functions.get_code_dirs(dispatch, spec)["sdk"]
+            with translate_os_errors("cannot prepare the job's sandbox"):
+                sandbox = await run_in_thread(build_sandbox, self._files.sandbox, self._site, dispatch, spec, sdk_dir)
+            return replace(job, sandbox=sandbox)
         if spec.function is not None and not self._is_traced(dispatch, spec):
             job = replace(job, preload=await self._functions.list_preloaded(dispatch, spec, job))
         if job.container is None:
@@ -274,6 +287,14 @@ class JobExecutor:
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
         if self._environments is not None and assignment.ref not in self._handles:
             await self._environments.use_own_copy(assignment)
+        if (
+            self._files.sandbox
+            and assignment.ref not in self._handles
+            and assignment.parse_spec(JobSpec).is_in_container
+        ):
+            from warrener.targets.sandbox import confine_container
+
+            assignment.dispatch = confine_container(assignment.dispatch)
         job = replace(await self._prepare(assignment), received_ns=received_ns)
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
@@ -468,6 +489,8 @@ class JobExecutor:
             )
             if isinstance(self._target, EnvironmentProvidingTarget):
                 env = self._inherited_env.select_overrides(env)
+            elif self._files.sandbox is not None and not spec.is_in_container:
+                env = self._files.sandbox.select_env()
             building = self._build_job(assignment.dispatch, spec, env)
             return await (building if existing is None else _shield_from_stop(assignment, building))
         except TaskFailedError:

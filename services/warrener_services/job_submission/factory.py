@@ -71,7 +71,9 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             settings.secrets_dir,
             site=site,
             worker=provider.worker,
-            files=JobFiles(host, stores, access, url_inputs, default_image=provider.default_image),
+            files=JobFiles(
+                host, stores, access, url_inputs, default_image=provider.default_image, sandbox=provider.sandbox
+            ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             environments=environments,
             remote_python=settings.target_python,

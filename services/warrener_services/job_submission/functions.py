@@ -143,7 +143,8 @@ class FunctionJobs:
         if not self._files.host.is_local:
             return self._remote_python
         host, _, path = spec.python.partition(":")
-        return path if host == system.get_host_name() and os.access(path, os.X_OK) else sys.executable
+        is_visible = host == system.get_host_name() and self._files.sandbox is None
+        return path if is_visible and os.access(path, os.X_OK) else sys.executable
 
     async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
         """Install a function's code, and return what the job needs in its `support/` directory.

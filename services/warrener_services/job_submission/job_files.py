@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -31,7 +31,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, open_delivery
-from warrener.files.directory_store import DigestMismatchError
+from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import (
     EMPTY_DIGEST,
@@ -76,6 +76,9 @@ from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
+
+if TYPE_CHECKING:
+    from warrener.targets.sandbox import Sandbox
 
 T = TypeVar("T")
 _MAX_FILL_ROUNDS = 4
@@ -140,13 +143,17 @@ class _Batch:
             except (OSError, TaskFailedError) as error:
                 self.uploads[digest] = error
 
-    async def hash_programs(self, host: JobHost, spec: JobSpec, names: set[str]) -> dict[str, str]:
+    async def hash_programs(
+        self, host: JobHost, spec: JobSpec, names: set[str], sandbox: Sandbox | None
+    ) -> dict[str, str]:
         """Return the digests of the programs that a job's commands name, and that its host has."""
         path = spec.env.get("PATH") or self.env.get("PATH", "")
         setup = wrap_with_setup((), spec.setup.init, spec.setup.modules) if spec.setup else ()
         known = self._programs.setdefault((path, *setup), {})
         if not known.keys() >= names:
             new = sorted(self.program_names.difference(known))
+            if setup and sandbox is not None:  # The job's PATH decides which programs the setup runs.
+                setup = await run_in_thread(sandbox.wrap, setup, PATH=path)
             known |= dict.fromkeys(new, "") | await host.hash_programs(new, path, setup)
         return {f"the program {name}": known[name] for name in names if known[name]}
 
@@ -160,13 +167,14 @@ class JobFiles:
         access: The files outside the site that jobs may use.
         url_inputs: Downloads the inputs that are URLs.
         default_image: The image of jobs without an environment, if the target runs every job in a container.
+        sandbox: The sandbox of the jobs. With it, they cannot use the worker to reach files that they do not see.
     """
 
     def __init__(
         self, host: JobHost, stores: SiteFiles, access: LocalAccess,
-        url_inputs: UrlInputFetcher, *, default_image: str = "",
+        url_inputs: UrlInputFetcher, *, default_image: str = "", sandbox: Sandbox | None = None,
     ) -> None:  # fmt: skip
-        self.host, self.stores, self.access = host, stores, access
+        self.host, self.stores, self.access, self.sandbox = host, stores, access, sandbox
         self._url_inputs, self._default_image = url_inputs, default_image
 
     def open(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> RunFiles:
@@ -180,9 +188,9 @@ class JobFiles:
         if not spec.prefers_project_dir:
             return None
         try:
-            if self.host.is_local:
+            if self.host.is_local and self.sandbox is None:
                 return self.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
-            problem = f"its target {self.host.name} has its own file system"
+            problem = "it runs in a sandbox" if self.sandbox else f"its target {self.host.name} has its own file system"
         except TaskFailedError as error:
             problem = str(error)
         if spec.workdir is None:
@@ -389,7 +397,7 @@ class JobFiles:
         if spec.environment is None and self._default_image:
             parts["the target's image"] = self._default_image
         elif not spec.is_in_container and spec.function is None:
-            parts |= await batch.hash_programs(self.host, spec, names)
+            parts |= await batch.hash_programs(self.host, spec, names, self.sandbox)
         return parts
 
     async def stage(
@@ -454,6 +462,9 @@ class JobFiles:
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
             context=json.dumps([manifest, resolved.digest, warnings]),
         )
+        if self.sandbox is not None and plan.input_mode == "link":
+            large = (entry.path for entry in entries if entry.source and entry.size_bytes >= MIN_LINKED_BYTES)
+            plan = plan._replace(writable=[*plan.writable, *large])
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
                 mounts = self._list_mounts(dispatch, spec, entries, selected.project_dir)

@@ -7,6 +7,7 @@ import os
 import resource
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,14 +16,29 @@ import pytest
 
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
+from warrener.config.settings import Settings
 from warrener.core.pilots import PilotConfig
 from warrener.targets.local import LocalTarget
+from warrener.targets.sandbox import Sandbox
 from warrener_plugins.testing.targets import TargetTestbed, TargetTestSuite
 
 
 @asynccontextmanager
 async def open_local(directory: Path) -> AsyncIterator[TargetTestbed]:
     yield TargetTestbed(partial(LocalTarget, directory / "attempts"), without_descriptors)
+
+
+class SandboxedTarget(LocalTarget):
+    """Runs every job in a sandbox that can write the test's directory."""
+
+    async def start(self, ref, job, *, metadata):
+        sandbox = Sandbox(Settings()).build_command(writable=[self._attempts.parent])
+        return await super().start(ref, replace(job, sandbox=sandbox), metadata=metadata)
+
+
+@asynccontextmanager
+async def open_sandbox(directory: Path) -> AsyncIterator[TargetTestbed]:
+    yield TargetTestbed(partial(SandboxedTarget, directory / "attempts"))
 
 
 @pytest.fixture(autouse=True)
@@ -96,6 +112,7 @@ async def open_slurm_over_ssh(directory: Path) -> AsyncIterator[TargetTestbed]:
 
 TARGETS = {
     "local": open_local,
+    "sandbox": open_sandbox,
     "slurm": open_slurm,
     "pilots": open_pilots,
     "ssh": open_ssh,
@@ -103,6 +120,7 @@ TARGETS = {
 }
 """For each target, the context manager that provides its testbed in the test's temporary directory."""
 MARKS = {
+    "sandbox": [pytest.mark.sandbox, pytest.mark.slow],
     "pilots": [pytest.mark.slurm],
     "slurm": [pytest.mark.slurm],
     "ssh": [pytest.mark.ssh],

@@ -29,6 +29,7 @@ from warrener.files.local_access import LocalAccess, get_fixed_part
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
+from warrener.worker.targets import create_provider
 
 _DISK_FULL_BYTES = 100 * 1024**2
 _DISK_LOW_BYTES = 1024**3
@@ -113,6 +114,19 @@ async def check_resource_limits(settings: Settings) -> list[DoctorFinding]:
     return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
 
 
+async def check_sandbox(settings: Settings) -> list[DoctorFinding]:
+    """Check that a job on this host cannot read its worker's credentials, by searching for them in a sandbox."""
+    if not settings.sandbox:
+        if settings.has_memory_broker or not settings.target_address.is_local:
+            return []
+        message = "the jobs of a worker with these settings can read its credentials and other projects' files"
+        return [warning("sandbox", message, "install bubblewrap, and set WARRENER_SANDBOX=true for the workers")]
+    async with create_provider(settings) as provider:
+        return (
+            [ok("sandbox", "a job that searched for the worker's credentials found none")] if provider.sandbox else []
+        )
+
+
 DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[DoctorFinding]]]
 """A function that checks one subject and returns its findings."""
 
@@ -122,6 +136,7 @@ HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     *((f"{kind} directory", partial(check_directory, kind)) for kind in ("state", "site", "archive")),
     ("workflow files", check_stage_roots),
     ("executables", check_executables),
+    ("sandbox", check_sandbox),
     ("resources", check_resource_limits),
 )
 """The checks of this module, with names so that a check that hangs can be identified."""
