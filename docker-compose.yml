@@ -5,7 +5,7 @@
 #   docker compose logs mail                Shows the captured mail.
 #   docker compose run --rm orchestrator    Runs the mock orchestrator.
 #
-# .env.example lists the settings, such as a real mail server.
+# deploy/compose/installation.yaml names the projects, the retention and the mail server. .env.example lists the rest.
 #
 # Only the gateway's port is published, on 127.0.0.1:8080 (STACK_PORT). deploy/compose/ports.yml also publishes the
 # ports of RabbitMQ and PostgreSQL. Instances of the same service are separate Compose services instead of replicas, because
@@ -37,6 +37,13 @@ x-settings: &settings
   WARRENER_KEYS: /run/secrets
   WARRENER_TRUST_NETWORK: "true" # The container networks never leave this machine, so they have no TLS.
   WARRENER_HEALTH: http://0.0.0.0:9464 # It also serves /metrics. The port is not published.
+
+# The settings of the installation file, which `init` writes into a warrener.toml.
+x-configured: &configured
+  XDG_CONFIG_HOME: /run/secrets
+  WARRENER_PROFILE: stack
+
+x-installation: &installation ${STACK_INSTALLATION:-./deploy/compose/installation.yaml}:/installation.yaml:ro
 
 # The name `warrener-metrics` resolves to all Warrener services, which is how deploy/monitoring/prometheus.yml finds them.
 x-scraped: &scraped {aliases: [warrener-metrics]}
@@ -91,10 +98,11 @@ services:
     entrypoint: [tini, "--", python, /opt/warrener/tools/init_secrets.py]
     network_mode: none
     environment:
-      STACK_MAIL_SERVERS: ${STACK_MAIL_SERVERS:-}
+      STACK_PORT: ${STACK_PORT:-8080}
       STACK_MAIL_PASSWORD: ${STACK_MAIL_PASSWORD:-}
       STACK_MAIL_CA: ${STACK_MAIL_CA:-}
     volumes:
+      - *installation
       - secrets-init:/secrets/init
       - secrets-broker:/secrets/broker
       - secrets-database:/secrets/database
@@ -105,6 +113,7 @@ services:
       - secrets-worker:/secrets/worker
       - secrets-cli:/secrets/cli
       - secrets-orchestrator:/secrets/orchestrator
+      - secrets-backup:/secrets/backup
     healthcheck: {disable: true}
 
   # ── Servers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -163,7 +172,7 @@ services:
       retries: 3
       start_period: 300s
 
-  # Prints emails to its log instead of delivering them. It gets none if .env names a real mail server.
+  # Prints emails to its log instead of delivering them. It gets none if the installation file names a real mail server.
   mail:
     <<: *service
     hostname: mail
@@ -183,7 +192,7 @@ services:
     <<: *scheduler
     hostname: scheduler-1
     environment: &scheduler-settings
-      <<: *settings
+      <<: [*settings, *configured]
       WARRENER_BROKER_FILE: /run/secrets/broker-scheduler
       WARRENER_STORE_FILE: /run/secrets/store
     volumes: ["scheduler-1:/var/lib/warrener", "secrets-scheduler:/run/secrets:ro"]
@@ -201,12 +210,11 @@ services:
     networks: {services: *scraped, storage: {}}
     ports: ["127.0.0.1:${STACK_PORT:-8080}:8080"]
     environment:
-      <<: *settings
+      <<: [*settings, *configured]
       WARRENER_STORE_FILE: /run/secrets/store
       WARRENER_BROKER_FILE: /run/secrets/broker-gateway
       WARRENER_LISTEN: http://0.0.0.0:8080
       WARRENER_TOKEN_FILE: /run/secrets/token
-      WARRENER_PUBLIC_URL: &public-url http://127.0.0.1:${STACK_PORT:-8080}
     volumes: ["gateway:/var/lib/warrener", "secrets-gateway:/run/secrets:ro"]
     depends_on: *servers
 
@@ -216,15 +224,11 @@ services:
     command: [serve, gossip]
     networks: {services: {aliases: [gossip.services, warrener-metrics]}, storage: {}}
     environment:
-      <<: [*settings, *agent]
+      <<: [*settings, *configured, *agent]
       WARRENER_BROKER_FILE: /run/secrets/broker-gossip
       WARRENER_AGENT_ADVERTISE: gossip.services # The other agents can reach only this network.
-      WARRENER_MAIL_SERVERS: ${STACK_MAIL_SERVERS:-smtp://mail:1025}
       WARRENER_MAIL_SECRET: ${STACK_MAIL_PASSWORD:+/run/secrets/mail-password}
       WARRENER_MAIL_CA: /run/secrets/mail-ca.crt
-      WARRENER_PUBLIC_URL: *public-url # Emails link to the web UI.
-      WARRENER_MAIL_FROM: ${STACK_MAIL_FROM:-warrener@stack.example}
-      WARRENER_MAIL_TO: ${STACK_MAIL_TO:-admin@stack.example}
       WARRENER_STORE_FILE: /run/secrets/store
     volumes: ["gossip:/var/lib/warrener", "secrets-gossip:/run/secrets:ro"]
     depends_on: *servers
@@ -273,23 +277,66 @@ services:
     environment: {<<: *site, WARRENER_WORKER: job-2}
     volumes: ["site:/site", "job-submission-2:/var/lib/warrener", "secrets-worker:/run/secrets:ro"]
 
+  # ── Backups ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+  # Makes a backup every day, and is unhealthy while that fails. For another: `docker compose exec backup backups.py now`.
+  backup:
+    <<: *service
+    hostname: backup
+    entrypoint: [tini, "--", backups.py, daily]
+    networks: [storage]
+    environment: &backup-settings
+      WARRENER_STORE_FILE: /run/secrets/store
+      WARRENER_TRUST_NETWORK: "true"
+      WARRENER_STATE: /tmp/state
+    volumes:
+      - ${STACK_BACKUPS:-backups}:/backups
+      - site:/volumes/site:ro
+      - scheduler-1:/volumes/scheduler-1:ro
+      - scheduler-2:/volumes/scheduler-2:ro
+      - secrets-backup:/run/secrets:ro
+    healthcheck: {<<: *healthcheck, test: [CMD, test, -e, /tmp/healthy]}
+    depends_on:
+      gateway: {condition: service_healthy} # It has created the tables.
+
+  # While the stack is down: `docker compose run --rm restore NAME`.
+  restore:
+    <<: *service
+    profiles: [restore]
+    restart: "no"
+    user: "0:0"
+    cap_add: [CHOWN, DAC_OVERRIDE, SETGID, SETUID]
+    entrypoint: [tini, "--", backups.py, restore]
+    networks: [storage]
+    environment: {<<: *backup-settings, TMPDIR: /volumes/scheduler-1} # The database's SQL does not fit in /tmp.
+    volumes:
+      - ${STACK_BACKUPS:-backups}:/backups:ro
+      - site:/volumes/site
+      - scheduler-1:/volumes/scheduler-1
+      - scheduler-2:/volumes/scheduler-2
+      - secrets-backup:/run/secrets:ro
+      - secrets-init:/secrets/init
+    healthcheck: {disable: true}
+    depends_on:
+      database: {condition: service_healthy}
+
   # ── Clients ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-  # Prints how to use the stack, and runs commands as the administrator: `docker compose exec cli warrener runs`.
+  # Applies the installation file, and runs commands as the administrator: `docker compose exec cli warrener runs`.
   cli:
     <<: *service
     hostname: cli
     entrypoint: [tini, "--", welcome]
     networks: [services]
     environment:
+      <<: *configured
       WARRENER_GATEWAY: http://gateway:8080
       WARRENER_TRUST_NETWORK: "true"
       WARRENER_TOKEN_FILE: /run/secrets/token
-      WARRENER_PUBLIC_URL: *public-url
       WARRENER_STATE: /tmp/state
     working_dir: /examples
-    volumes: ["./examples:/examples:ro", "secrets-cli:/run/secrets:ro"]
-    healthcheck: {<<: *healthcheck, test: [CMD, "true"]}
+    volumes: [*installation, "./examples:/examples:ro", "secrets-cli:/run/secrets:ro"]
+    healthcheck: {<<: *healthcheck, test: [CMD, test, -e, /tmp/healthy]}
     depends_on: # It starts last, so that its message ends the log.
       gateway: {condition: service_healthy}
       gossip: {condition: service_healthy}
@@ -317,6 +364,7 @@ networks:
     internal: true
 
 volumes:
+  backups: # Unless STACK_BACKUPS names a directory.
   broker:
   database:
   data: # Workflows refer to it as `file:///data/...`. Fill it with `docker cp`.
@@ -343,3 +391,4 @@ volumes:
   secrets-worker:
   secrets-cli:
   secrets-orchestrator:
+  secrets-backup:

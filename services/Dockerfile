@@ -5,6 +5,7 @@
 #   --build-arg BASE=python:3.11-slim-bookworm@sha256:…
 # Files get a fixed timestamp and bytecode contains none, so two builds from the same base have the same content.
 ARG BASE=python:3.11-slim-bookworm
+ARG POSTGRES=postgres:17
 
 FROM ${BASE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_NO_COMPILE=1 PIP_ROOT_USER_ACTION=ignore
@@ -30,6 +31,18 @@ RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-bu
  && /opt/warrener/bin/python -m warrener_plugins.kubernetes.runtime /opt/warrener/pod-runtime \
  && find /opt/warrener -exec touch --no-dereference --date=@0 {} +
 
+# pg_dump must be as new as the server, and the base's distribution has an older one. These copies bring their own
+# libraries and loader, so they work on any base.
+FROM ${POSTGRES} AS postgresql
+RUN mkdir -p /opt/postgresql/bin /opt/postgresql/lib && cd /opt/postgresql \
+ && for name in pg_dump pg_restore psql; do \
+      cp /usr/lib/postgresql/*/bin/$name lib/ \
+      && ldd lib/$name | grep -o '/[^ ]*' | xargs cp -t lib \
+      && printf '#!/bin/sh\nexec %s --library-path %s %s "$@"\n' $PWD/lib/ld*.so.* $PWD/lib $PWD/lib/$name > bin/$name \
+      && chmod 755 bin/$name || exit 1; \
+    done \
+ && find . -exec touch --date=@0 {} +
+
 FROM ${BASE}
 # tini runs as PID 1. It forwards signals and reaps the orphaned processes of jobs.
 RUN apt-get update -q \
@@ -38,9 +51,10 @@ RUN apt-get update -q \
     /var/log/apt /var/log/dpkg.log /var/log/alternatives.log \
  && groupadd --gid 10001 warrener \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/warrener --shell /usr/sbin/nologin warrener \
- && install -d -o warrener -g warrener -m 700 /var/lib/warrener /site /data
+ && install -d -o warrener -g warrener -m 700 /var/lib/warrener /site /data /backups
+COPY --from=postgresql /opt/postgresql /opt/postgresql
 COPY --from=build /opt/warrener /opt/warrener
-ENV PATH=/opt/warrener/bin:/opt/warrener/tools:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
+ENV PATH=/opt/warrener/bin:/opt/warrener/tools:/opt/postgresql/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     HOME=/tmp LANG=C.UTF-8 PYTHONDONTWRITEBYTECODE=1 \
     WARRENER_STATE=/var/lib/warrener
 USER 10001:10001

@@ -152,3 +152,46 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
         user = stack.docker("exec", container.id, "id", "-u").strip()
         if name not in ("broker", "database"):
             assert user == "10001", name
+
+
+_INSTALLATION = """
+server: {url: "https://warrener.example.org", backups: {keep: 1}}
+projects: {lab: {members: {bob: submitter}}}
+"""
+_WORKFLOW = "{workflow: w, publish: [a.txt], tasks: {a: {shell: od -N16 /dev/urandom > a.txt, outputs: [a.txt]}}}"
+
+
+@pytest.mark.slow
+@pytest.mark.root
+@pytest.mark.timeout(900)
+def test_backup_restores_the_stack_into_empty_volumes(
+    stack: DockerCompose, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def compose(arguments: str, *more: str) -> str:
+        return _run(*stack.build_command(*arguments.split(), *more))
+
+    def describe() -> list[str]:
+        """Return a random result, which only the cache can repeat, with the users and some secrets."""
+        script = f"mkdir /tmp/p; cd /tmp/p; echo '{_WORKFLOW}' > w.yaml; warrener --project lab run w.yaml >&2"
+        return [
+            compose("exec -T cli sh -ec", f"{script}; cat results/a.txt"),
+            compose("exec -T cli warrener admin users list --json"),
+            compose("exec -T cli sha256sum /run/secrets/token"),
+            compose("exec -T scheduler-1 sha256sum /run/secrets/dispatch.key /run/secrets/broker-scheduler"),
+        ]
+
+    (backups := tmp_path / "backups").mkdir()
+    os.chown(backups, 10001, 10001)
+    (tmp_path / "installation.yaml").write_text(_INSTALLATION)
+    monkeypatch.setenv("STACK_BACKUPS", str(backups))
+    monkeypatch.setenv("STACK_INSTALLATION", str(tmp_path / "installation.yaml"))
+    compose("up --wait")
+    assert "bob" in compose("exec -T cli warrener admin projects members lab")
+    (daily,), before = backups.glob("2*"), describe()
+    name = compose("exec -T backup backups.py now").split()[-1]
+    assert not daily.exists()
+
+    compose("down --volumes")
+    compose("run --rm -T restore", name)
+    compose("up --wait")
+    assert describe() == before

@@ -115,8 +115,14 @@ async def test_install_run_upgrade_and_uninstall(release: Release, postgresql_ur
     async with run_mail_server(tls=authority.make_server_context(NODE_ADDRESS), auth=True) as mail:
         release.values["mail"] = release.create_secret("mail", {"password": PASSWORD, "ca": authority.file.read_text()})
         server = release.forward_url(f"smtp://{USER}@{HOST}:{mail.port}")
+        release.values["installation"] = json.dumps(
+            {
+                "server": {"url": "https://example.org", "mail": {"server": server, "to": ["admin@example.org"]}},
+                "projects": {"lab": {"members": {"bob": "submitter"}}},
+            }
+        )
         release.values["gossip"] = {
-            "settings": {"mail_servers": [server], "mail_to": "admin@example.org", "mail_ca": "/etc/mail/ca"},
+            "settings": {"mail_ca": "/etc/mail/ca"},
             "volumes": [{"name": "mail", "secret": {"secretName": "mail"}}],
             "volumeMounts": [{"name": "mail", "mountPath": "/etc/mail"}],
         }
@@ -128,6 +134,7 @@ def check_lifecycle(release: Release, database_url: str, mail: MailServer, direc
     release.values["kubernetes"]["allowReleaseNamespace"] = True
     release.deploy()
     terminal, keys = release.connect(directory), release.get_object("secret/warrener-keys")["data"]
+    assert "bob" in terminal.check_output("admin", "projects", "members", "lab")
     (directory / "data/chart").mkdir()
     (directory / "data/chart/input.txt").write_text("hello")
 

@@ -26,7 +26,16 @@ _REQUIRED = (
     "image.repository=example.org/warrener,database.existingSecret=database,broker.existingSecret=broker,"
     "keys.existingSecret=own-keys"
 )
+_INSTALLATION = """
+server:
+  url: https://example.org/warrener/
+  mail: {server: "smtp://mail.example.org", to: [a@example.org, b@example.org]}
+projects: {lab: {members: {bob: submitter}}}
+pools: {remote: {projects: [lab], hosts: []}}
+settings: {run_retention: 90d, old_runs: {value: purge}}
+"""
 _OPTIONS = {
+    "installation": _INSTALLATION,
     "image": {"pullSecrets": ["registry"]},
     "storage": {"url": "s3://bucket/prefix", "existingSecret": "s3"},
     "mail": {"existingSecret": "mail"},
@@ -44,7 +53,7 @@ _OPTIONS = {
     },
     "workers": {"longest-name-1": {"kinds": ["job:2-4"], "settings": {"inherit_env": False}}},
     "kubernetes": {"enabled": True, "namespace": "jobs"},
-    "ingress": {"enabled": True, "host": "example.org", "path": "/warrener/", "tlsSecret": "tls"},
+    "ingress": {"enabled": True, "tlsSecret": "tls"},
 }
 
 
@@ -111,6 +120,14 @@ def test_every_pod_has_valid_settings(pods: dict[str, Any]) -> None:
         assert settings.inherit_env == (component != "worker-longest-name-1")
 
 
+def test_installation_file_reaches_the_services_and_the_ingress(objects: dict[str, Any], pods: dict[str, Any]) -> None:
+    assert objects["ConfigMap/warrener-installation"]["data"] == {"installation.yaml": _INSTALLATION}
+    assert get_env(pods["gossip"])["WARRENER_MAIL_TO"] == "a@example.org,b@example.org"
+    assert get_env(pods["scheduler"]).items() >= {"WARRENER_RUN_RETENTION": "90d", "WARRENER_OLD_RUNS": "purge"}.items()
+    [rule] = objects["Ingress/warrener-gateway"]["spec"]["rules"]
+    assert (rule["host"], rule["http"]["paths"][0]["path"]) == ("example.org", "/warrener")
+
+
 def test_workers_get_neither_the_database_nor_signing_keys(pods: dict[str, Any]) -> None:
     for component in ("worker-default", "kubernetes"):
         [sources] = [volume["projected"]["sources"] for volume in pods[component]["volumes"] if "projected" in volume]
@@ -131,6 +148,7 @@ def test_each_service_gets_only_its_own_broker_user_and_secrets(pods: dict[str, 
         "gateway": {"gateway", "hook"},
         "gossip": {"gossip", "hook"},
         "migration": set(),
+        "apply": set(),
         **{component: {"worker", "job"} for component in ("worker-default", "worker-longest-name-1", "kubernetes")},
     }
 
@@ -218,7 +236,7 @@ def test_documented_values_are_valid() -> None:
     examples = re.findall(r"^# values.yaml\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     assert examples
     for example in examples:
-        render(yaml.safe_load(example))
+        render(yaml.safe_load(example) | {"installation": _INSTALLATION})
 
 
 @pytest.mark.parametrize(
@@ -230,7 +248,12 @@ def test_documented_values_are_valid() -> None:
         ("keys.existingSecret=", "set keys.existingSecret"),
         ("kubernetes.enabled=true", "could read the signing keys"),
         ("kubernetes.enabled=true,kubernetes.namespace=services", "could read the signing keys"),
-        ("ingress.enabled=true", "Set ingress.host"),
+        ("ingress.enabled=true", "set server.url"),
+        ("installation=file.yaml", "Use --set-file"),
+        ("installation=server: {tls: {key: /a}}", "Set ingress.tlsSecret"),
+        ("installation=server: {backups: {keep: 1}}", "makes no backups"),
+        ("installation=server: {mail: {password_file: /a}}", "Set mail.existingSecret"),
+        ("installation=pools: {lab: {projects: all}}", "no workers for pools.lab"),
         ("kubernetes.enabled=true,kubernetes.namespace=jobs", "Set storage.url"),
     ],
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 from typing import Annotated, Any
+from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, ValidationError
 
@@ -106,6 +107,15 @@ class ServerDefinition(RequestModel):
     mail: MailDefinition | None = None
     backups: BackupsDefinition = Field(default_factory=BackupsDefinition)
     settings: _Settings = Field(default={}, max_length=200, description="The settings of the server's services.")
+
+    def build_settings(self, *, has_mail: bool) -> dict[str, str]:
+        """Return the settings of a scheduler or a gateway, or with `has_mail`, of a process that sends emails."""
+        settings = {"public_url": self.url}
+        if has_mail and (mail := self.mail):
+            sender = mail.sender or f"warrener@{urlsplit(self.url).hostname}"
+            settings |= {"mail_servers": mail.server, "mail_to": ",".join(mail.to), "mail_from": sender}
+            settings |= {"mail_secret": mail.password_file} if mail.password_file else {}
+        return settings | self.settings
 
 
 class PoolHostsDefinition(RequestModel):

@@ -1,5 +1,8 @@
 # See docs/operating/helm.md. Every Secret that is named here must exist in the release's namespace.
 
+# The text of the installation file, with the URL, mail server, projects and retention: --set-file installation=FILE.
+installation: ""
+
 image:
   repository: "" # Required. No image is published yet, so build and push services/Dockerfile.
   tag: "" # The default is the chart's appVersion. Append @sha256:… to pin a digest.
@@ -33,7 +36,7 @@ storage:
   existingSecret: "" # Variables such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL, for gateways, workers and the Pods of jobs.
 
 mail:
-  # The SMTP password. Set mail_servers, mail_from and mail_to in `common.settings`.
+  # The password for `server.mail` in the installation file.
   existingSecret: ""
   key: password
 
@@ -79,7 +82,7 @@ gateway:
 gossip:
   replicas: 1
 
-# The Job that creates or migrates the tables before Helm changes anything else.
+# The Jobs that migrate the tables before Helm changes anything else, and that apply the installation file afterwards.
 migration: {}
 
 # Groups of workers, by name. Their jobs run inside the worker's container, and share its resources.
@@ -106,11 +109,10 @@ service:
   port: 8080
   annotations: {}
 
+# Its host and path are those of `server.url` in the installation file.
 ingress:
   enabled: false
   className: ""
-  host: ""
-  path: /
   tlsSecret: "" # The certificate. Leave it empty only if the controller or a load balancer provides one.
   annotations: {}
 

@@ -119,7 +119,7 @@ def _inject_faults(
     engine: DockerCompose, plan: ComposePlan, client: subprocess.Popen[bytes], trials: TrialRecorder
 ) -> None:
     """Inject one fault after another until the client exits."""
-    services = [name for name in engine.list_services() if name not in ("cli", "mail")]
+    services = [name for name in engine.list_services() if name not in ("backup", "cli", "mail")]
     for fault in islice(generate_faults(services, Random(plan.seed), short=plan.short), plan.max_faults):
         with suppress(subprocess.TimeoutExpired):
             client.wait(timeout=fault.after_s)

@@ -17,24 +17,32 @@ import yaml
 
 from deploy.compose.init_secrets import FILES_BY_VOLUME, write_secrets
 from tests.chaos.compose.faults import Fault, FaultKind, generate_faults
+from warrener.core.errors import InvalidWorkflowError
 from warrener_services.cli.settings_reference import ALL_SETTINGS
 
 ROOT = Path(__file__).parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
-LONG_RUNNING_SERVICES = {name: service for name, service in SERVICES.items() if name not in ("init", "orchestrator")}
+LONG_RUNNING_SERVICES = {
+    name: service for name, service in SERVICES.items() if name not in ("init", "orchestrator", "restore")
+}
 DOCKERFILE = (ROOT / "services/Dockerfile").read_text()
+EXAMPLE = re.sub(r"(?m)^#(?! \w)", "", (ROOT / "deploy/compose/installation.yaml").read_text())
 WORKERS = [name for name in SERVICES if name.startswith(("env-setup", "data-staging", "job-submission"))]
 
 
 def _list_secrets(service: str) -> set[str]:
-    (mount,) = (volume for volume in SERVICES[service]["volumes"] if volume.startswith("secrets-"))
+    (mount,) = (volume for volume in SERVICES[service]["volumes"] if volume.endswith(":/run/secrets:ro"))
     return set(FILES_BY_VOLUME[mount.removeprefix("secrets-").removesuffix(":/run/secrets:ro")])
 
 
 def _read_secrets(root: Path) -> dict[str, str]:
     """Return all complete files but the broker's definitions, whose password hashes have a random salt."""
-    return {str(path.relative_to(root)): path.read_text() for path in root.glob("*/[!.]*") if path.suffix != ".json"}
+    return {
+        str(path.relative_to(root)): path.read_text()
+        for path in root.glob("*/[!.]*")
+        if path.is_file() and path.name != "broker-definitions.json"
+    }
 
 
 def test_stack_has_every_service_and_two_of_each_scheduler_and_worker() -> None:
@@ -67,7 +75,7 @@ def test_images_are_tagged_and_own_image_has_project_version() -> None:
 def test_every_warrener_variable_is_known_setting() -> None:
     known = {f"WARRENER_{name.upper()}{suffix}" for name in ALL_SETTINGS.model_fields for suffix in ("", "_FILE")}
     used = {name for service in SERVICES.values() for name in service.get("environment", {})}
-    assert {name for name in used if name.startswith("WARRENER_")} <= known
+    assert {name for name in used if name.startswith("WARRENER_")} <= known | {"WARRENER_PROFILE"}
     assert set(re.findall(r"WARRENER_\w+(?==)", DOCKERFILE)) <= known
 
 
@@ -116,9 +124,10 @@ def test_workers_have_distinct_names() -> None:
 
 def test_dockerfile_is_pinned_and_does_not_need_buildkit() -> None:
     assert not re.search(r"^# *syntax=|RUN +--|COPY +--(?!from=)|<<", DOCKERFILE, re.MULTILINE)
+    assert f"ARG POSTGRES={SERVICES['database']['image']}\n" in DOCKERFILE
     assert "--require-hashes" in DOCKERFILE
     assert re.search(r"^USER \d+:\d+$", DOCKERFILE, re.MULTILINE)
-    assert not re.search(r":latest|FROM (?!\$\{BASE\})", DOCKERFILE)
+    assert not re.search(r":latest|FROM (?!\$\{(BASE|POSTGRES)\})", DOCKERFILE)
 
 
 def test_build_context_excludes_secrets() -> None:
@@ -136,8 +145,12 @@ def test_own_image_is_built_once_and_never_pulled() -> None:
 
 
 def test_stack_needs_neither_generated_files_nor_tests() -> None:
-    sources = {volume.partition(":")[0] for service in SERVICES.values() for volume in service["volumes"]}
-    assert sources - COMPOSE["volumes"].keys() == {"./examples"}
+    sources = {
+        re.sub(r"\$\{\w+:-(.*)\}", r"\1", volume).partition(":")[0]
+        for service in SERVICES.values()
+        for volume in service["volumes"]
+    }
+    assert sources - COMPOSE["volumes"].keys() == {"./examples", "./deploy/compose/installation.yaml"}
     assert not {"secrets", "configs"} & COMPOSE.keys()
     assert "!tests" not in (ROOT / ".dockerignore").read_text()
     programs = [*ROOT.glob("deploy/compose/*.py"), *ROOT.glob("scripts/orchestrator/**/*.py")]
@@ -150,7 +163,7 @@ def test_example_settings_are_those_that_the_stack_reads() -> None:
 
 
 def test_every_service_gets_the_secrets_that_it_names() -> None:
-    assert SERVICES["init"]["volumes"] == [f"secrets-{name}:/secrets/{name}" for name in ("init", *FILES_BY_VOLUME)]
+    assert SERVICES["init"]["volumes"][1:] == [f"secrets-{name}:/secrets/{name}" for name in ("init", *FILES_BY_VOLUME)]
     for name in SERVICES.keys() - {"init"}:
         assert set(re.findall(r"/run/secrets/([\w.-]+)", str(SERVICES[name]))) <= _list_secrets(name), name
 
@@ -177,9 +190,9 @@ def test_interrupted_init_is_completed_without_changing_a_secret(
 def test_mail_settings_replace_earlier_ones_and_reach_only_the_sender(tmp_path: Path) -> None:
     write_secrets(tmp_path, {})
     before = _read_secrets(tmp_path)
-    write_secrets(tmp_path, {"STACK_MAIL_SERVERS": "smtp://ada@mail.example", "STACK_MAIL_PASSWORD": "a$ b"})
+    write_secrets(tmp_path, {"STACK_MAIL_PASSWORD": "a$ b"}, EXAMPLE)
     changed = dict(_read_secrets(tmp_path).items() - before.items())
-    assert changed.keys() == {"gossip/mail-password", "gossip/mail-ca.crt"}
+    assert changed.keys() == {"gossip/mail-password", "gossip/mail-ca.crt", "backup/installation.yaml"}
     assert changed["gossip/mail-password"] == "a$ b\n"
     assert "PRIVATE KEY" not in before["gossip/mail-ca.crt"]
     assert ssl.create_default_context(cafile=tmp_path / "gossip/mail-ca.crt").get_ca_certs()
@@ -193,7 +206,33 @@ def test_faults_are_reproducible_and_cover_each_kind_and_service() -> None:
     assert {(fault.kind, fault.service) for fault in first(1)} == {(kind, name) for kind in FaultKind for name in "abc"}
 
 
-def test_login_links_and_emails_use_the_published_port() -> None:
-    (published,) = SERVICES["gateway"]["ports"]
-    urls = {SERVICES[name]["environment"]["WARRENER_PUBLIC_URL"] for name in ("gateway", "gossip")}
-    assert urls == {f"http://{published.rpartition(':')[0]}"}
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("{}", {"public_url": "http://127.0.0.1:81", "mail_servers": "smtp://mail:1025"}),
+        (EXAMPLE, {"public_url": "http://127.0.0.1:8080", "mail_to": "you@example.org", "run_retention": "90d"}),
+    ],
+    ids=["empty", "example"],
+)
+def test_installation_file_becomes_the_services_settings(tmp_path: Path, text: str, expected: dict[str, str]) -> None:
+    write_secrets(tmp_path, {"STACK_PORT": "81"}, text)
+    for name in ("scheduler-1", "gateway", "gossip"):
+        config = tomllib.loads((tmp_path / name.removesuffix("-1") / "warrener/warrener.toml").read_text())
+        assert config["profiles"][SERVICES[name]["environment"]["WARRENER_PROFILE"]].items() >= expected.items()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "  tls: {certificate: /a, key: /b}",
+        "  backups: {directory: /a}",
+        "  mail: {server: 'smtp://a', to: [a@b], password_file: /a}",
+        "pools: {lab: {projects: all}}",
+        "projects: {lab: {members: {bob: owner}}}",
+        "settings: {run_retention: soon}",
+    ],
+)
+def test_unusable_installation_file_names_its_line_and_changes_nothing(tmp_path: Path, line: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=r"installation\.yaml:3: "):
+        write_secrets(tmp_path, {}, f"server:\n  url: https://example.org\n{line}")
+    assert [*tmp_path.iterdir()] == []

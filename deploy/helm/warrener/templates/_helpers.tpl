@@ -39,9 +39,7 @@ labels:
 {{- end }}
 
 {{- define "warrener.publicUrl" -}}
-{{- with .Values.ingress }}{{ if .enabled -}}
-https://{{ required "Set ingress.host to the gateway's host name." .host }}{{ trimSuffix "/" .path }}
-{{- end }}{{ end }}
+{{- ((fromYaml .Values.installation).server).url | default "" | trimSuffix "/" -}}
 {{- end }}
 
 {{/* The Deployment or StatefulSet of a service. It takes the arguments of "warrener.pod". */}}

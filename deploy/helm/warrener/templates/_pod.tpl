@@ -7,7 +7,7 @@ The template of every Pod. A Pod gets only the credentials that its arguments na
   args       The arguments of `warrener`.
   settings   The component's default settings, which the user's settings override.
   keys       The entries of the keys Secret to mount.
-  uses       Any of: broker, database, mail, storage, workflowSecrets, webhookSecrets, serf, volume, kubernetes.
+  uses       Any of: broker, database, mail, storage, workflowSecrets, webhookSecrets, serf, volume, kubernetes, installation.
 */}}
 {{- define "warrener.pod" -}}
 {{- $all := .root.Values -}}
@@ -26,7 +26,22 @@ The template of every Pod. A Pod gets only the credentials that its arguments na
   "site" $name
 -}}
 
+{{- /* Schedulers and gateways have no Serf agent, so the file's settings would not reach them at run time. */ -}}
+{{- $file := fromYaml $all.installation -}}
+{{- if has "database" .uses -}}
+  {{- with ($file.server).mail -}}
+    {{- $sender := .sender | default (printf "warrener@%s" (urlParse $settings.public_url).hostname) -}}
+    {{- $settings = merge $settings (dict "mail_servers" .server "mail_to" .to "mail_from" $sender) -}}
+  {{- end -}}
+  {{- $settings = mergeOverwrite $settings (($file.server).settings | default dict) -}}
+  {{- range $key, $value := $file.settings -}}
+    {{- if kindIs "map" $value }}{{ $value = $value.value }}{{ end -}}
+    {{- $_ := set $settings $key $value -}}
+  {{- end -}}
+{{- end -}}
+
 {{- $sources := list -}}
+{{- if has "installation" .uses }}{{ $sources = list (dict "configMap" (dict "name" (printf "%s-installation" $name))) }}{{ end -}}
 {{- range $use, $setting := dict "broker" "broker_file" "database" "store_file" "mail" "mail_secret" -}}
   {{- $secret := get $all $use -}}
   {{- if and (has $use $.uses) (or $secret.existingSecret (ne $use "mail")) -}}

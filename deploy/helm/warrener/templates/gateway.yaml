@@ -22,6 +22,8 @@ spec:
     - {name: http, port: {{ .Values.service.port }}, targetPort: http}
 {{- with .Values.ingress }}
 {{- if .enabled }}
+{{- $url := include "warrener.publicUrl" $ | urlParse }}
+{{- if ne $url.scheme "https" }}{{ fail "For the Ingress, set server.url in the installation file to an https:// URL." }}{{ end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -33,15 +35,15 @@ spec:
   ingressClassName: {{ quote . }}
   {{- end }}
   tls:
-    - hosts: [{{ quote .host }}]
+    - hosts: [{{ quote $url.hostname }}]
       {{- with .tlsSecret }}
       secretName: {{ quote . }}
       {{- end }}
   rules:
-    - host: {{ quote .host }}
+    - host: {{ quote $url.hostname }}
       http:
         paths:
-          - path: {{ quote .path }}
+          - path: {{ $url.path | default "/" | quote }}
             pathType: Prefix
             backend:
               service:

@@ -274,12 +274,7 @@ def build_agent_unit(host: str, keys: Mapping[str, str], settings: Mapping[str, 
 
 
 def _build_control_settings(server: ServerDefinition, *, has_mail: bool) -> dict[str, str]:
-    settings = {"host": SERVER_HOST, "public_url": server.url}
-    if has_mail and (mail := server.mail):
-        sender = mail.sender or f"warrener@{urlsplit(server.url).hostname}"
-        settings |= {"mail_servers": mail.server, "mail_to": ",".join(mail.to), "mail_from": sender}
-        settings |= {"mail_secret": mail.password_file} if mail.password_file else {}
-    return settings | server.settings
+    return {"host": SERVER_HOST} | server.build_settings(has_mail=has_mail)
 
 
 def _build_control_unit(installation: Installation, name: str) -> Unit:

@@ -1,0 +1,49 @@
+{{- if .Values.installation }}
+{{- $file := fromYaml .Values.installation }}
+{{- with $file.Error }}{{ fail (printf "installation: %s. Use --set-file installation=FILE." .) }}{{ end }}
+{{- $server := $file.server | default dict }}
+{{- if $server.tls }}{{ fail "installation: the chart cannot use server.tls. Set ingress.tlsSecret instead." }}{{ end }}
+{{- if $server.backups }}{{ fail "installation: the chart makes no backups. Remove server.backups, and back up the database, the volume and the keys with your cluster's tools." }}{{ end }}
+{{- if ($server.mail).password_file }}{{ fail "installation: the chart cannot read server.mail.password_file. Set mail.existingSecret instead." }}{{ end }}
+{{- range $name, $pool := $file.pools }}
+{{- if or ($pool).settings (ne (toJson ($pool).hosts) "[]") }}
+{{- fail (printf "installation: the chart starts no workers for pools.%s. Remove the pool, or give it `hosts: []` and no settings, and start its workers yourself." $name) }}
+{{- end }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "warrener.metadata" (list . "installation") | nindent 2 }}
+data:
+  installation.yaml: {{ toJson .Values.installation }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "warrener.metadata" (list . "apply") | nindent 2 }}
+  annotations:
+    {{- /* The Job is kept, because its log shows what has changed. */}}
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 6 # Without --wait, the gateway may not have started yet.
+  podFailurePolicy:
+    rules:
+      - {action: FailJob, onExitCodes: {operator: In, values: [2]}}
+  ttlSecondsAfterFinished: 86400
+  template:
+    {{- include "warrener.pod" (dict
+      "root" .
+      "component" "apply"
+      "values" .Values.migration
+      "args" (list "admin" "apply" "/run/secrets/warrener/installation.yaml")
+      "settings" (dict
+        "gateway" (printf "http://%s-gateway:%d" (include "warrener.name" .) (int .Values.service.port))
+        "trust_network" true
+        "token_file" "/run/secrets/warrener/token"
+      )
+      "keys" (list "token")
+      "uses" (list "installation")
+    ) | nindent 4 }}
+{{- end }}
