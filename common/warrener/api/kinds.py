@@ -172,7 +172,13 @@ _KINDS = (
         _build_apply_verb(Role.ADMIN, "api.users:ProjectDefinition") | _SUSPENSION_VERBS,
         "Its tasks do not start.",
     ),
-    ObjectKind("pool", "pools", "installation", _build_apply_verb(Role.ADMIN, "api.pools:PoolDefinition")),
+    ObjectKind(
+        "pool",
+        "pools",
+        "installation",
+        _build_apply_verb(Role.ADMIN, "api.pools:PoolDefinition"),
+        other_sections=("server",),
+    ),
     ObjectKind("trigger", "triggers", "project", _CONSUMER_VERBS, "Its events are queued.", needs_scheduler=True),
     ObjectKind(
         "source",

@@ -108,3 +108,9 @@ async def test_file_replaces_members_and_reports_what_it_omits(client: AsyncClie
 async def test_misspelled_project_of_a_pool_is_rejected(client: AsyncClient) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"pools\.lab\.projects\[0\]: .*genomics"):
         await client.apply({"projects": {"genomics": {}}, "pools": {"lab": {"projects": ["genomcs"]}}})
+
+
+async def test_server_section_is_validated_and_changes_nothing(client: AsyncClient) -> None:
+    assert (await client.apply({"server": {"url": "https://example.org"}})).changes == []
+    with pytest.raises(InvalidWorkflowError, match=r"server\.url"):
+        await client.apply({"server": {"url": "example.org"}})

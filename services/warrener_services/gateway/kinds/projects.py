@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 
 from warrener.api.admin import ObjectChange
+from warrener.api.installation import ServerDefinition
 from warrener.api.pools import PoolDefinition
 from warrener.api.users import ProjectDefinition, ProjectSections, UserDefinition
 from warrener.core.errors import InvalidWorkflowError
@@ -43,7 +44,9 @@ async def prepare_projects(_request: KindRequest, file: Mapping[str, Json]) -> P
     """
     caller, problems = current_access.get().caller, list[ValidationProblem]()
     given = {name: file[name] for name in ProjectSections.model_fields if name in file}
-    if (sections := validate_model(ProjectSections, given, (), problems)) is None:
+    if "server" in file:  # The gateway does not act on it, but the file is valid or invalid as a whole.
+        validate_model(ServerDefinition, file["server"], ("server",), problems)
+    if (sections := validate_model(ProjectSections, given, (), problems)) is None or problems:
         raise InvalidWorkflowError(format_problems(problems))
     members = sorted({name for project in sections.projects.values() for name in project.members})
 
