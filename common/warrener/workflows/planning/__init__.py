@@ -20,6 +20,6 @@ unresolved_spec.py          task specs that can be rendered only at run time
 job_templates.py            renders the templates of a job, whose commands can refer to its files
 task_results.py             loads the results of upstream tasks for templates
 target_settings.py          applies a target's defaults and limits to a job
-run_admission.py            turns a submission into a run, and enforces quotas and `concurrency`
+run_admission.py            turns a submission into a run, and enforces `concurrency`
 generated_tasks.py          adds the tasks that a task has generated to the definition of its run
 """

@@ -2,31 +2,28 @@
 
 A run is accepted when its row is committed. The scheduler that leads its shard then expands it into tasks.
 
-This module also implements admission control, which rejects new runs that exceed their owner's quota or their
+This module also implements admission control, which rejects new runs that exceed their
 `concurrency` limit.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from random import Random
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT, RunIdempotencyKey, choose_shard, new_run_id
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.core.sizes import format_size
 from warrener.core.users import OWNER_SEPARATOR, Role
 from warrener.core.validation_messages import format_name
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.messages.submissions import RunSubmission
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
-from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy
 from warrener.workflows.spec.notify import get_notify_spec
 from warrener.workflows.templates.filters import TemplateCostBudget
 
@@ -193,66 +190,6 @@ def build_definition_row(definition: WorkflowDefinition, now: datetime) -> Workf
         definition.stored_plan,
         "selection" in definition.definition,
     )
-
-
-_COUNT_TTL = timedelta(seconds=1)
-_COUNT_TTL_PER_RUN = timedelta(microseconds=20)
-"""The time that each unfinished run adds to the lifetime of the cached run counts.
-
-Counting many runs is slow, so it is then done less often.
-"""
-
-
-class QuotaRejection(NamedTuple):
-    """Why a quota does not allow new runs. It is temporary if they will fit once other runs have finished."""
-
-    message: str
-    is_temporary: bool
-
-
-class RunQuotaTracker:
-    """Enforces the quotas of owners and projects, with a recent database count plus the runs admitted here since."""
-
-    def __init__(self) -> None:
-        self._counts: dict[str, Counter[str]] = {}
-        self._counted_at: datetime | None = None
-        self._ttl = _COUNT_TTL
-
-    def try_admit(
-        self, tx: Transaction, active: ActiveSchedulingPolicy, owner: str, runs: Mapping[str, int], now: datetime
-    ) -> QuotaRejection | None:
-        """Count an owner's new runs, given by project, and return None. If a quota forbids them, count none of them."""
-        quotas: list[tuple[Literal["owner", "project"], str, int, int]] = []
-        if runs and (maximum := active.policy.get_quota(owner).max_queued) is not None:
-            quotas.append(("owner", owner, sum(runs.values()), maximum))
-        for row in filter(None, map(active.projects.get, runs)):
-            if row.max_stored_bytes is not None and row.stored_bytes > row.max_stored_bytes:
-                message = (
-                    f"the project {row.name} stores {format_size(row.stored_bytes)}, and its quota is "
-                    f"{format_size(row.max_stored_bytes)}; ask a maintainer to run `warrener clean`, "
-                    "or an administrator to raise `quotas.storage`"
-                )
-                return QuotaRejection(message, is_temporary=False)
-            if row.max_active_runs is not None:
-                quotas.append(("project", row.name, runs[row.name], row.max_active_runs))
-        if self._counted_at is None or abs(now - self._counted_at) >= self._ttl:
-            self._counts, self._counted_at, self._ttl = {}, now, _COUNT_TTL
-        counts = self._counts
-        for scope, name, added, maximum in quotas:
-            if scope not in counts:
-                counts[scope] = Counter(tx.runs.count_unfinished_by(scope))
-                self._ttl += _COUNT_TTL_PER_RUN * counts[scope].total()
-            if counts[scope][name] + added > maximum:
-                advice = "wait until some have finished" if added <= maximum else f"submit fewer than {added:,} at once"
-                message = (
-                    f"the {scope} {name} has {counts[scope][name]:,} unfinished runs, and the quota "
-                    f"{'max_queued' if scope == 'owner' else 'active_runs'} is {maximum:,}; "
-                    f"{f'{advice}, or ' if maximum else ''}ask an administrator to raise it"
-                )
-                return QuotaRejection(message, is_temporary=added <= maximum)
-        for scope, name, added, _ in quotas:
-            counts[scope][name] += added
-        return None
 
 
 def get_owner_rejection(tx: Transaction, owner: str, project: str) -> str | None:

@@ -36,7 +36,8 @@ from warrener.external.registry import call_with_timeout, get_adapter, wrap_plug
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.dataset_partitions import matches_partition, rank_version_state
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import RunQuotaTracker, SubmissionPlanner, get_owner_rejection
+from warrener.workflows.planning.run_admission import SubmissionPlanner, get_owner_rejection
+from warrener.workflows.quotas import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.spec.secrets import validate_secret_params
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets

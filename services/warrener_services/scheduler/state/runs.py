@@ -27,7 +27,7 @@ from warrener.messages.submissions import SubmissionResult
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflows.layers import DependencyGraph
-from warrener.workflows.planning.run_admission import RunQuotaTracker
+from warrener.workflows.quotas import RunQuotaTracker
 
 MAX_CACHED_RUNS = 2_000
 """The maximum number of run rows cached in memory."""
