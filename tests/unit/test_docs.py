@@ -70,8 +70,8 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         (tmp_path / "scheduling.yaml").write_text(text)
         assert load_config_file(tmp_path / "scheduling.yaml", lambda file, _: parse_scheduling_policy(file["policy"]))
         return
-    if text.startswith("limits:"):
-        return  # `tests/integration/gateway/test_apply.py` applies this example.
+    if text.startswith(("limits:", "server:", "users:", "pools:")):
+        return  # `tests/integration/gateway/test_apply.py` applies these examples.
     if text.startswith("sources:"):
         (tmp_path / "sources.yaml").write_text(text)
         assert load_config_file(tmp_path / "sources.yaml", parse_sources)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from random import Random
 from typing import Any
 
@@ -114,3 +115,11 @@ async def test_server_section_is_validated_and_changes_nothing(client: AsyncClie
     assert (await client.apply({"server": {"url": "https://example.org"}})).changes == []
     with pytest.raises(InvalidWorkflowError, match=r"server\.url"):
         await client.apply({"server": {"url": "example.org"}})
+
+
+async def test_documented_installation_files_are_valid(client: AsyncClient) -> None:
+    pages = "".join(page.read_text() for page in ROOT.glob("docs/operating/*.md"))
+    examples = re.findall(r"```yaml\n((?:server|users|pools):.*?)```", pages, re.DOTALL)
+    assert examples
+    for text in examples:
+        await client.apply(yaml.safe_load(text), dry_run=True)
