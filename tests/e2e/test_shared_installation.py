@@ -134,6 +134,7 @@ def _check_first_result(department: Department) -> None:
     department.wait_for_mail("To: ops@example.org")
     assert server.run(APPLY) == "There are no changes.\n"
     assert server.run("systemd-analyze verify /etc/systemd/system/warrener-*") == ""
+    assert "token is missing" in server.run("WARRENER_GATEWAY=http://localhost:880 warrener auth whoami", exit_code=2)
     assert "refused" in laptop.run(": </dev/tcp/warrener.example.org/5672", exit_code=1)
     assert server.run("cd /; runuser -u nobody -- find /etc/warrener -type f -readable 2>/dev/null || true") == ""
 
@@ -167,6 +168,9 @@ def _check_removed_project_keeps_its_files(server: SystemdHost) -> None:
 def _check_recovery(department: Department) -> None:
     list_runs = "warrener runs --json"
     runs, worker = department.run_as_bob(list_runs), department.node.run("pgrep -ou warrener-genomics")
+    department.server.run("touch /var/backups/warrener; systemctl start warrener-backup", exit_code=1)
+    department.wait_for_mail("backup failed")
+    department.server.run("rm /var/backups/warrener")
     department.server.run("mkdir -p /var/backups/warrener/2020-01-0{1..8}T000000Z; systemctl start warrener-backup")
     backups = sorted(department.server.get_path("/var/backups/warrener").iterdir())
     assert (len(backups), backups[0].name) == (7, "2020-01-03T000000Z")
@@ -180,8 +184,8 @@ def _check_recovery(department: Department) -> None:
     department.run_as_bob("warrener auth login --with-token", department.server.run("cat token.txt"))
     assert department.run_as_bob(list_runs) == runs
     assert "30 2 * * *" in department.run_as_bob("warrener workflows schedules")
-    assert "3 cached" in department.run_as_bob("rm -r results; warrener run words.yaml")
-    assert department.laptop.run("cat results/counts.txt") == "2\n1\n"
+    department.run_as_bob(f"warrener runs download {json.loads(runs)['runs'][-1]['id']} counts.txt")
+    assert department.laptop.run("cat counts.txt") == "2\n1\n"
     department.run_job("genomics-node1", 'test "$(hostname)" = node1')
     assert department.node.run("pgrep -ou warrener-genomics") == worker
     assert "no changes" in department.server.run("warrener admin apply /etc/warrener/applied.yaml")

@@ -105,6 +105,7 @@ class AlertKind(StrEnum):
     CLOCK_SKEW = "clock-skew"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
     # The token of an administrator or a service account expires soon. Resolved when it is replaced or revoked.
     TOKEN_EXPIRING = "token-expiring"  # noqa: S105
+    BACKUP_FAILED = "backup-failed"  # The daily backup has failed. Resolved by the next one that succeeds.
     TEST = "test"  # Raised by `warrener admin alerts test`.
     RUN_ENDED = "run-ended"  # A run with `notify` has succeeded or was cancelled.
     RUN_FAILED = "run-failed"  # A run with `notify` has failed.
@@ -169,6 +170,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.MEMBERSHIP_UNAVAILABLE: AlertKindInfo(_C, "gossip outage", "gossip outages", "resolved"),
         AlertKind.TOKEN_EXPIRING: AlertKindInfo(_W, "token expires soon", "tokens expire soon", "replaced"),
         AlertKind.CLOCK_SKEW: AlertKindInfo(_W, "clock error", "clock errors", "corrected"),
+        AlertKind.BACKUP_FAILED: AlertKindInfo(_E, "backup failed", "backups failed", "resolved"),
         AlertKind.TEST: AlertKindInfo(_I, "test", "tests", "resolved"),
         AlertKind.RUN_ENDED: AlertKindInfo(_I, "run ended", "runs ended", "resolved"),
         AlertKind.RUN_FAILED: AlertKindInfo(_E, "run failed", "runs failed", "resolved"),

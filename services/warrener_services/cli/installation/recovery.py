@@ -15,12 +15,18 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
+from random import SystemRandom
 
 from warrener.api.installation import SERVER_HOST
+from warrener.broker.factory import open_broker
 from warrener.config.settings import Settings
+from warrener.core.errors import UnavailableError
+from warrener.runtime.messaging import send_alert
+from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.cli.backup import SERVER_DIR, VerifiedBackup, create_backup, restore_backup
 from warrener_services.cli.installation import units as layout
 from warrener_services.cli.installation.host import HostUpdate, lock_host, run, write_file
@@ -35,7 +41,26 @@ from warrener_services.cli.installation.units import HostFile, Installation
 
 
 def back_up_server(settings: Settings, directory: Path | None) -> VerifiedBackup:
-    """Back up the server. Without a directory, add to the daily backups, and then delete the oldest of them."""
+    """Back up the server. Without a directory, add to the daily backups, delete the oldest, and alert on failure."""
+    if directory is not None:
+        return _write_backup(settings, directory)
+    try:
+        created = _write_backup(settings, None)
+    except Exception as error:
+        asyncio.run(_report_backup(settings, str(error), resolved=False))
+        raise
+    asyncio.run(_report_backup(settings, f"Wrote {created.directory}.", resolved=True))
+    return created
+
+
+async def _report_backup(settings: Settings, text: str, *, resolved: bool) -> None:
+    alert = Alert(AlertKind.BACKUP_FAILED, "server", text, suggested_command="warrener admin backup", resolved=resolved)
+    with suppress(UnavailableError, TimeoutError):  # An outage of the broker has its own alert.
+        async with asyncio.timeout(30), open_broker(settings.broker_url, name="backup") as broker:
+            await send_alert(broker, alert, datetime.now(UTC), SystemRandom())
+
+
+def _write_backup(settings: Settings, directory: Path | None) -> VerifiedBackup:
     installation = load_installation(read_applied_file())
     backups = installation.server.backups
     target = directory or Path(backups.directory, f"{datetime.now(UTC):%Y-%m-%dT%H%M%SZ}")
