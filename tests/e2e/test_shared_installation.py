@@ -18,8 +18,8 @@ from tests.support.waiting import wait_until_sync
 
 pytestmark = [
     pytest.mark.slow, pytest.mark.root, pytest.mark.nginx, pytest.mark.postgresql, pytest.mark.rabbitmq,
-    pytest.mark.serf, pytest.mark.timeout(1200),
-    pytest.mark.skipif(not (shutil.which("systemctl") and shutil.which("bwrap")), reason="needs systemd and bwrap"),
+    pytest.mark.serf, pytest.mark.sandbox, pytest.mark.timeout(1200),
+    pytest.mark.skipif(not shutil.which("systemctl"), reason="These tests need systemd."),
 ]  # fmt: skip
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -137,6 +137,10 @@ def _check_first_result(department: Department) -> None:
     assert "token is missing" in server.run("WARRENER_GATEWAY=http://localhost:880 warrener auth whoami", exit_code=2)
     assert "refused" in laptop.run(": </dev/tcp/warrener.example.org/5672", exit_code=1)
     assert server.run("cd /; runuser -u nobody -- find /etc/warrener -type f -readable 2>/dev/null || true") == ""
+    credentials = "/etc/warrener/units/warrener-pool-genomics/broker_file /var/lib/warrener/agent/url"
+    server.run(f"runuser -u warrener-genomics -G warrener -- wc {credentials}")
+    department.run_job("genomics-server", f'test -z "$(cat {credentials})"')
+    assert "warrener-pool-genomics runs with a sandbox" in server.run("warrener admin doctor")
 
 
 def _check_changes_keep_jobs_running(department: Department) -> None:

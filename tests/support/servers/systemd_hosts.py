@@ -7,7 +7,6 @@ all of them, so the machine's own network is not involved.
 
 from __future__ import annotations
 
-import os
 import secrets
 import subprocess
 import sys
@@ -93,7 +92,7 @@ def boot_host(name: str, address: str, *units: str, router: SystemdHost | None =
     with ExitStack() as stack:
         scratch = stack.enter_context(TemporaryDirectory())
         cgroup.mkdir()
-        stack.callback(lambda: [Path(path).rmdir() for path, _, _ in os.walk(cgroup, topdown=False)])
+        stack.callback(subprocess.run, ["find", cgroup, "-type", "d", "-delete"], check=True)
         shared = sorted({str(Path(__file__).parents[3]), sys.prefix, sys.base_prefix} - {"/usr", "/usr/local"})
         command = [
             "sh", "-c", f'echo $$ >{cgroup}/cgroup.procs && exec "$@"', "-", "setpriv", "--pdeathsig=KILL",

@@ -27,12 +27,13 @@ from urllib.parse import urlsplit
 import psutil
 
 from warrener.api.admin import ObjectChange
+from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener.fs.safe_io import open_atomic_writer, open_directory
 from warrener_services.cli.installation import units as layout
 from warrener_services.cli.installation.units import HostFile, JoinDefinition, Unit
 
-WORKER_PACKAGES = {"serf": "serf"}
+WORKER_PACKAGES = {"serf": "serf", "bwrap": "bubblewrap"}
 """The Debian package of each program that every host needs."""
 _START_TIMEOUT_S = 180
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -168,6 +169,17 @@ class HostUpdate:
         settings = {"seeds": server, "agent_profile": join.agent_profile}
         self.update_units([layout.build_agent_unit(join.host, join.keys, settings)])
         self.update_pools(join)
+
+
+def check_pools() -> Iterator[DoctorFinding]:
+    """Check that this host's pools run with a sandbox. A worker searches it for its credentials before it starts."""
+    for unit in sorted(path.name for path in layout.UNITS_DIR.glob("warrener-pool-*")):
+        if "active" not in _get_state(unit):
+            yield fault("workers", f"{unit} is not running", f"see `journalctl -u {unit}`, and apply the file again")
+        elif "WARRENER_SANDBOX=true" in run("systemctl", "show", "--value", "--property=Environment", unit).split():
+            yield ok("sandbox", f"{unit} runs with a sandbox, which it verified when it started")
+        else:
+            yield warning("sandbox", f"the jobs of {unit} can read its credentials", "remove `sandbox` from the pool")
 
 
 def wait_for(unit: str, is_ready: Callable[[str], object]) -> None:

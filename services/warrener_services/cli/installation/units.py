@@ -248,7 +248,8 @@ def build_pool_units(join: JoinDefinition) -> list[Unit]:
         _build_service_unit(
             f"pool-{name}",
             "worker --kinds job,stage,env",
-            {"host": join.host, "gateway": join.gateway, "site": f"{name}-{join.host}", **pool.settings},
+            {"host": join.host, "gateway": join.gateway, "site": f"{name}-{join.host}", "sandbox": "true"}
+            | pool.settings,
             {"broker_file": pool.broker},
             {key: join.keys[key] for key in _WORKER_KEYS},
             state_dir=STATE_DIR / "pools" / name,
