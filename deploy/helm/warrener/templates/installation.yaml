@@ -22,10 +22,9 @@ kind: Job
 metadata:
   {{- include "warrener.metadata" (list . "apply") | nindent 2 }}
   annotations:
-    {{- /* The Job is kept, because its log shows what has changed. */}}
     helm.sh/hook: post-install,post-upgrade,post-rollback
-    helm.sh/hook-delete-policy: before-hook-creation
-    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed,hook-succeeded
 spec:
   backoffLimit: 6 # Without --wait, the gateway may not have started yet.
   podFailurePolicy:
