@@ -250,13 +250,15 @@ class ChaosInstallation:
         for name in self.list_processes_on(host):
             self.restart(name)
 
-    def list_job_processes(self, runs: Iterable[str] = ()) -> list[str]:
+    def list_job_processes(self, runs: Iterable[str] = (), *, with_suspended: bool = True) -> list[str]:
         """Describe the running processes that belong to the jobs of these runs, or of any run if none is given."""
         run_variables, found = {f"WARRENER_RUN={run}".encode() for run in runs}, []
         for entry in Path("/proc").iterdir():
             if not entry.name.isdigit():
                 continue
             with suppress(OSError):
+                if not with_suspended and "\nState:\tT" in (entry / "status").read_text():
+                    continue
                 variables = (entry / "environ").read_bytes().split(b"\0")
                 matching = [variable for variable in variables if variable.startswith(b"WARRENER_RUN=")]
                 if matching and (not run_variables or run_variables & set(matching)):

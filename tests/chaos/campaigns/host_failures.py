@@ -176,7 +176,11 @@ def _list_surviving_processes(campaign: Campaign, failure: _HostFailure) -> list
     runs = [run for run, task in failure.requeued_s]
     on_host = {str(pid) for pid in failure.host.pids()}
     return (
-        [line for line in campaign.installation.list_job_processes(runs) if line.partition(" ")[0] in on_host]
+        [
+            line
+            for line in campaign.installation.list_job_processes(runs, with_suspended=False)
+            if line.partition(" ")[0] in on_host
+        ]
         if runs
         else []
     )

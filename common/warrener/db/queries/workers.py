@@ -57,7 +57,7 @@ class WorkerQueries(BaseQueries):
         pools = PoolQueries(self._connection).load().list_serving(project)
         return [worker for worker in self.list_recent(now) if worker.pool in pools]
 
-    def list_affected_runs(self, name: str) -> Sequence[Row[tuple[str, str, str]]]:
+    def list_affected_runs(self, name: str) -> Sequence[tuple[str, str, str]]:
         """Return the ID, project and workflow of the runs with tasks in flight on a worker, a host or a Serf member."""
         is_there = (
             (workers.c.member == name)
@@ -66,7 +66,10 @@ class WorkerQueries(BaseQueries):
         )
         is_held = (tasks.c.worker == name) | tasks.c.worker.in_(select(workers.c.name).where(is_there))
         query = select(*tasks.c["run", "project", "workflow"]).where(IS_IN_FLIGHT, is_held)
-        return self._connection.execute(query.distinct().order_by(tasks.c.run)).all()
+        return [
+            (row.run, row.project, row.workflow)
+            for row in self._connection.execute(query.distinct().order_by(tasks.c.run))
+        ]
 
     def save(self, rows: Sequence[WorkerRow]) -> None:
         """Store these workers, replacing any earlier rows with the same names."""
