@@ -54,6 +54,18 @@ async def test_manage_members_and_tokens_and_read_the_audit_log(anonymous_page: 
     await confirm(page, "Remove")
     await expect(row).to_have_count(0)
 
+    await page.get_by_role("link", name="Secrets").click()
+    await page.get_by_role("button", name="Set a secret…").click()
+    await page.get_by_label("Name", exact=True).fill("db")
+    await page.get_by_label("Value").fill("1234")
+    await confirm(page, "Save")
+    await expect(page.locator("#secret-db")).to_contain_text("ada")
+    await expect(page.locator("[name=value]")).to_have_value("")
+    await check_layout(page)
+    await page.locator("#secret-db").get_by_role("button", name="Delete").click()
+    await confirm(page, "Delete")
+    await expect(page.locator("#secret-db")).to_have_count(0)
+
     await page.get_by_role("link", name="API tokens").click()
     await page.get_by_role("button", name="Create a token…").click()
     await page.get_by_label("Name", exact=True).fill("nightly")

@@ -138,6 +138,10 @@ class TwoProjects:
         await self.call("maintainer", f"PUT /subscriptions/{(name := await self.new_name())}", {"topics": ["data"]})
         return name
 
+    async def new_secret(self) -> str:
+        await self.call("maintainer", f"PUT /secrets/{(name := await self.new_name())}", {"value": "hunter2"})
+        return name
+
     async def new_limit(self) -> str:
         await self.call("admin", f"PUT /limits/{(name := await self.new_name())}", {"maximum": 5})
         return name

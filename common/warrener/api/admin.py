@@ -127,6 +127,20 @@ class SettingDefinition(RequestModel):
         return json.dumps(value) if isinstance(value, int | float) else value
 
 
+class SecretDefinition(RequestModel):
+    """The value of a project's secret."""
+
+    value: str = Field(min_length=1, max_length=65_536, repr=False)
+
+
+class SecretView(ResponseModel):
+    """A project's secret without its value, and who has last set it."""
+
+    name: LongString
+    by: LongString
+    at: UtcDatetime
+
+
 class ConfigFileVersionView(ResponseModel):
     """A version of a configuration file that administrators apply. Version 0 means that none was ever applied."""
 

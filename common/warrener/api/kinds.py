@@ -195,6 +195,16 @@ _KINDS = (
         _build_read_verbs(Role.VIEWER, f"[{_EVENTS}:SubscriptionView]", f"{_EVENTS}:SubscriptionView")
         | _build_write_verbs(Role.MAINTAINER, f"{_EVENTS}:SubscriptionRequest"),
     ),
+    ObjectKind(
+        "secret",
+        "secrets",
+        "project",
+        {
+            "list": Operation(Role.VIEWER, "[api.admin:SecretView]"),
+            **_build_write_verbs(Role.MAINTAINER, "api.admin:SecretDefinition"),
+        },
+        shorthand="value",
+    ),
     ObjectKind("worker", "workers", "installation", _SUSPENSION_VERBS, "It gets no new tasks."),
     ObjectKind("host", "hosts", "installation", _SUSPENSION_VERBS, "Its present and future workers get no new tasks."),
     ObjectKind("site", "sites", "installation", _SUSPENSION_VERBS, "Its workers get no new tasks."),

@@ -407,9 +407,9 @@ class SiteSettings(CommonSettings):
     secrets: OptionalPath = None
     """The directory of secrets, with one file per secret.
 
-    A reference such as `secret://name` is resolved when the job is launched. Projects other than `default` have their
-    secrets in `projects/PROJECT/`. Those of a project's webhooks are in its subdirectory `webhooks/`. The default is
-    `<state>/secrets`.
+    A reference such as `secret://name` in a job of the project `default` means such a file, unless that secret was set
+    with `warrener admin set`. The secrets of webhooks are in `webhooks/`, or in `projects/PROJECT/webhooks/` for other
+    projects. The default is `<state>/secrets`.
     """
     cgroup: str = Field(default="", max_length=1_000, pattern=r"^[A-Za-z0-9_@:./-]*$")
     """The cgroup, such as `/warrener`, under which each job gets its own cgroup to enforce its `resources`.

@@ -32,7 +32,7 @@ from warrener.db.changes import ChangeSet
 from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueWorkQueries
 from warrener.db.queries.audit import AuditEventQueries
 from warrener.db.queries.base import BaseQueries
-from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
+from warrener.db.queries.configuration import ConfigFileQueries, SecretQueries, SettingQueries
 from warrener.db.queries.drivers import DriverQueries
 from warrener.db.queries.events import EventQueries
 from warrener.db.queries.file_references import FileReferenceQueries
@@ -79,6 +79,7 @@ class Transaction:
         self.diagnostics = LogAndDeadLetterQueries(connection)
         self.retention = RunRetentionQueries(connection)
         self.run_times = TaskDurationQueries(connection)
+        self.secrets = SecretQueries(connection)
         self.configuration = SettingQueries(connection)
         self.targets = ConfigFileQueries(connection, targets)
         self.scheduling = ConfigFileQueries(connection, scheduling)

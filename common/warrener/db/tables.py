@@ -50,7 +50,7 @@ from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.audit import AuditEventRow
-from warrener.db.rows.configuration import ConfigFileRow, SettingRow
+from warrener.db.rows.configuration import ConfigFileRow, SecretRow, SettingRow
 from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow, TokenBucketRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
@@ -297,6 +297,7 @@ installation = Table(
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("shards", SmallInteger, nullable=False),
     Column("changes", BigInteger),  # The last change number on SQLite. PostgreSQL uses a sequence with this name.
+    Column("secrets_public_key", Text),
 )
 
 restore_points = Table(
@@ -486,6 +487,7 @@ configuration = _build_table(
     "configuration", SettingRow, ["name"], UniqueConstraint("version", name="configuration_version")
 )
 
+secrets = _build_table("secrets", SecretRow, ["project", "name"])
 targets = _build_table("targets", ConfigFileRow, ["version"])
 scheduling = _build_table("scheduling", ConfigFileRow, ["version"])
 

@@ -2,11 +2,11 @@
 
     NAME                            for the jobs of the project `default`
     webhooks/NAME                   for its event sources, subscriptions and `notify`
-    projects/PROJECT/NAME           for the jobs of another project
-    projects/PROJECT/webhooks/NAME  for that project's event sources, subscriptions and `notify`
+    projects/PROJECT/webhooks/NAME  for another project's event sources, subscriptions and `notify`
     external/NAME                   for the adapters of external systems
 
 A name contains no slash, and no directory is a fallback for another, so a reference reaches exactly one of them.
+The secrets that maintainers set for their jobs are not files; see `warrener.messages.encryption`.
 """
 
 from __future__ import annotations
@@ -25,14 +25,9 @@ EXTERNAL_SCOPE = Path("external")
 _MAX_BYTES = 64 * 1024
 
 
-def get_job_scope(project: str) -> Path:
-    """Return the subdirectory with the secrets that a project's jobs may use."""
-    return Path() if project == DEFAULT_PROJECT else Path("projects", project)
-
-
 def get_webhook_scope(project: str) -> Path:
     """Return the subdirectory with the signing keys and URLs of a project's webhooks."""
-    return get_job_scope(project) / "webhooks"
+    return Path("webhooks") if project == DEFAULT_PROJECT else Path("projects", project, "webhooks")
 
 
 def read_secret(reference: str, secrets_dir: Path, scope: Path, reader: str = "worker") -> str:

@@ -100,6 +100,8 @@ class Dispatch(AttemptScopedModel):
     """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
     code_address: UploadDownloadLink | None = None
     """The download address for a task with `code`, if the database contains that manifest."""
+    secrets: dict[ShortString, str] = Field(default_factory=dict)
+    """The project's secrets that the job names, encrypted with its pool's key. An unreadable one is empty."""
     traceparent: str | None = Field(default=None, pattern=r"^00-[0-9a-f]{32}-[0-9a-f]{16}-0[01]$")
     """The W3C trace context of the attempt's span. Only jobs have it, and only if the scheduler exports traces."""
     run_site: RunSite | None = None
@@ -209,6 +211,8 @@ class SchedulerReplyToWorker(MessageBody):
     """
     instance_token: Token | None = None
     """The claim token of `NO_ATTEMPT`, sent to a worker instance that requested a proof of its identity."""
+    secrets_key: ShortString = ""
+    """The key of the worker's pool for `Dispatch.secrets`. It must never be stored."""
 
 
 class DuplicateWorkerNotice(MessageBody):

@@ -11,12 +11,14 @@ from warrener.db.base import InstallationInfo, Store
 log = structlog.get_logger(__name__)
 
 
-async def migrate_when_available(store: Store, *, shards: int) -> InstallationInfo:
-    """Wait until the database is available, and migrate its schema to this version."""
+async def migrate_when_available(store: Store, *, shards: int, secrets_public_key: str = "") -> InstallationInfo:
+    """Wait until the database is available, and migrate its schema to this version. A scheduler also stores its key."""
     backoff, warned = Backoff(), False
     while True:
         try:
             installation = await store.migrate(shards=shards)
+            if secrets_public_key:
+                await store.transact(lambda tx: tx.secrets.set_public_key(secrets_public_key))
         except StoreUnavailableError as error:
             if not warned:
                 log.warning("waiting for the database", reason=str(error))

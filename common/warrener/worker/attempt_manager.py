@@ -32,7 +32,7 @@ from warrener.messages.dispatches import ClaimRejection, Dispatch, StopAttemptCo
 from warrener.runtime.crash_points import crash_point
 from warrener.worker import results
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
-from warrener.worker.executor import AssignedAttempt, RecoverableExecutor, TaskExecutor
+from warrener.worker.executor import AssignedAttempt, PoolSecretsKey, RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, PendingDispatch, ack_finished_deliveries, requeue_deliveries
 from warrener.worker.persistence.running_attempts import RunningAttemptTable
@@ -142,6 +142,7 @@ class AttemptManager:
         self._claims, self._leases = claims, leases
         self._spooled_reports, self._log_sender = spooled_reports, log_sender
         self.direct_reports = DirectCallReportSender(instance, log_sender, self._forget)
+        self.secrets_key = PoolSecretsKey()
         self._runner = AttemptRunner(executor, instance.is_stopping)
         self.outcomes = self._runner.outcomes
         self._lingering_threads = LingeringThreadTracker()
@@ -209,6 +210,7 @@ class AttemptManager:
         return True
 
     def _register(self, attempt: ActiveAttempt) -> None:
+        attempt.assignment.secrets_key = self.secrets_key
         self._active[attempt.ref] = attempt
         self._recently_started.add(attempt.ref, self._clock.uptime_s())
         self._log_sender.attach(attempt)

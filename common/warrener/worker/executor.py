@@ -12,6 +12,7 @@ Executors know nothing about queues, claims or reports. Every implementation gua
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
@@ -103,6 +104,8 @@ class AssignedAttempt:
     """Makes the worker report `job` and `progress` soon. It is set while the attempt has a lease."""
     redact: Callable[[str], str] | None = field(default=None, repr=False)
     """Redacts the attempt's secrets from a text. The worker applies it to the report's message."""
+    secrets_key: PoolSecretsKey | None = field(default=None, repr=False)
+    """The key for the dispatch's `secrets`."""
     parsed_spec: tuple[Dispatch, BaseModel] | None = field(default=None, repr=False)
     """The last result of `parse_spec`, with the dispatch that it is for."""
 
@@ -247,3 +250,19 @@ class ExecutorProvider(ABC):
 
 
 EXECUTOR_PROVIDERS = PluginGroup("warrener.executors", "executor provider", ExecutorProvider)
+
+
+class PoolSecretsKey:
+    """The key with which schedulers encrypt secrets for this worker's pool. See `warrener.messages.encryption`."""
+
+    def __init__(self) -> None:
+        self._key, self._is_known = "", asyncio.Event()
+
+    def set(self, key: str) -> None:
+        self._key = key
+        self._is_known.set()
+
+    async def get(self) -> str:
+        """Return the key. After a restart, this waits for the first reply of a scheduler."""
+        await self._is_known.wait()
+        return self._key

@@ -266,7 +266,8 @@ class WorkerService:
         try:
             reply = decode(delivery.kind, delivery.body, SchedulerReplyToWorker)
         except InvalidMessageError as error:
-            await self._instance.publisher.send_to_dead_letter(delivery, str(error))
+            # It must not become a dead letter, because it contains the pool's key.
+            log.warning("ignored an invalid scheduler reply", error=str(error))
         else:
             await self._handle_reply(reply)
 
@@ -278,6 +279,8 @@ class WorkerService:
         if not self.heartbeats.is_authentic(reply):
             log.debug("ignored an unauthenticated scheduler reply")
             return
+        if reply.secrets_key:
+            self._attempts.secrets_key.set(reply.secrets_key)
         if reply.instance_id == self.identity.instance_id and reply.instance_token is not None:
             self._instance.spawn(self._history.save_token(NO_ATTEMPT, reply.instance_token))
         if reply.instance_id == self.identity.instance_id and reply.limit is not None:

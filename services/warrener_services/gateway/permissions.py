@@ -235,6 +235,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /projects": ANY_USER,
     "GET /tokens": ANY_USER,
     "GET /members": VIEW_PROJECT,
+    "GET /secrets": VIEW_PROJECT,
     "GET /audit": MAINTAIN_LIST,
     "GET /dead-letters": ADMIN,
     "GET /dead-letters/{dead_letter_id}": ADMIN,

@@ -249,7 +249,7 @@ class JobExecutor:
     async def rebuild(self, assignment: AssignedAttempt, changes: Mapping[str, Any]) -> AsyncIterator[Job]:
         """Give a job its files, and yield it without starting it. `changes` to its spec do not affect its inputs."""
         spec = assignment.parse_spec(JobSpec).model_copy(update=changes)
-        job = await self._build_job(assignment.dispatch, spec, self._inherited_env.select(None))
+        job = await self._build_job(assignment, spec, self._inherited_env.select(None))
         try:
             yield await self._stage_inputs(assignment, spec, job)
         finally:
@@ -429,6 +429,8 @@ class JobExecutor:
                 if assignment.dispatch.body.get("is_driver"):  # Its pipes are closed, and its turn is repeated.
                     await self._remove_driver(handle.ref)
                 else:
+                    # It may have to wait for a scheduler's key before it is launched.
+                    assignment.is_suspendable = self.enforces_lease and assignment.dispatch.on_lost == "retry"
                     recovered.append(assignment)
             except (ValueError, KeyError, TypeError, RecursionError) as error:
                 await self._discard_unreadable(handle, error)
@@ -491,22 +493,25 @@ class JobExecutor:
                 env = self._inherited_env.select_overrides(env)
             elif self._files.sandbox is not None and not spec.is_in_container:
                 env = self._files.sandbox.select_env()
-            building = self._build_job(assignment.dispatch, spec, env)
+            building = self._build_job(assignment, spec, env)
             return await (building if existing is None else _shield_from_stop(assignment, building))
         except TaskFailedError:
             if existing is not None:
                 await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "revoked"))
             raise
 
-    async def _build_job(self, dispatch: Dispatch, spec: JobSpec, env: Mapping[str, str]) -> Job:
+    async def _build_job(self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str]) -> Job:
         from warrener_services.job_submission.strace import find_strace
+
+        dispatch = assignment.dispatch
+        key = await assignment.secrets_key.get() if dispatch.secrets and assignment.secrets_key else ""
 
         def build() -> Job:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
             directory = self._files.get_job_dir(dispatch, spec)
             is_traced = self._is_traced(dispatch, spec) and dispatch.ref not in self._handles
             site, strace = self._files.host.site, find_strace(env.get("PATH")) if is_traced else ()
-            return build_job(dispatch, command, directory, env, self._secrets_dir, site=site, strace=strace)
+            return build_job(dispatch, command, directory, env, self._secrets_dir, site=site, strace=strace, key=key)
 
         if not (spec.prefers_project_dir or spec.function or spec.secrets or dispatch.check_inputs):  # Nothing blocks.
             return build()

@@ -8,14 +8,18 @@ from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
 
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.redaction import SECRET_PREFIX
 from warrener.core.shell_and_paths import add_shell_fallback, hide_script
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.environments.base import ACTIVATION_SCRIPT
 from warrener.environments.lifecycle import COMPLETE_MARKER
 from warrener.files.run_directory import CHECKPOINTS_DIR
-from warrener.fs.secrets import get_job_scope, read_secret
+from warrener.fs.secrets import read_secret
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.encryption import decrypt
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import (
     AfterCommand,
@@ -105,11 +109,12 @@ def get_checkpoint_dir(site: SiteLayout, dispatch: Dispatch) -> Path:
 
 def build_job(
     dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path, *, site: SiteLayout,
-    strace: Sequence[str] = (),
+    strace: Sequence[str] = (), key: str = "",
 ) -> Job:  # fmt: skip
     """Build the `Job` to run for an attempt: its commands, environment variables, secrets and resources.
 
-    With `strace`, the commands are traced. Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
+    With `strace`, the commands are traced. `key` decrypts the dispatch's secrets.
+    Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
     """
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
     env = {**trace_env, **spec.env}
@@ -144,9 +149,7 @@ def build_job(
         subdirectories=_get_output_dirs(spec.outputs),
         env={**base, **env, **task_env},
         container=container,
-        secrets={
-            name: read_secret(spec.secrets[name], secrets, get_job_scope(dispatch.project)) for name in sorted(secret)
-        },
+        secrets={name: _get_secret(dispatch, spec.secrets[name], secrets, key) for name in sorted(secret)},
         timeout_s=dispatch.timeout_s,
         before=BeforeCommand(commands["before"], spec.before.skip_exit) if spec.before else None,
         after=AfterCommand(commands["after"], after.timeout.total_seconds(), after.always) if after else None,
@@ -158,6 +161,19 @@ def build_job(
         project=dispatch.project,
         priority=dispatch.priority,
     )
+
+
+def _get_secret(dispatch: Dispatch, reference: str, directory: Path, key: str) -> str:
+    """Return a secret from the dispatch or else, in the default project, from the worker's files."""
+    name, project = reference.removeprefix(SECRET_PREFIX), dispatch.project
+    if name not in dispatch.secrets and project == DEFAULT_PROJECT:
+        return read_secret(reference, directory, Path())
+    try:
+        return decrypt(key, project, name, dispatch.secrets[name])
+    except (KeyError, ValueError):
+        problem = "was encrypted with another claims.key" if name in dispatch.secrets else "is not set"
+        advice = f"a maintainer can set it with `warrener admin set secret/{name} --project {project}`"
+        raise TaskFailedError(FailureCause.REJECTED, f"the secret {name!r} {problem}; {advice}") from None
 
 
 def _build_container(spec: JobSpec, env: dict[str, str], run_dir: Path, checkpoint_dir: str | None) -> JobContainer:

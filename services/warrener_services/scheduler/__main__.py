@@ -24,6 +24,7 @@ from warrener.core.concurrency import unwrap_single_error
 from warrener.db.base import BackupRestoreRecord
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveWriter
+from warrener.messages.encryption import get_public_key
 from warrener.messages.signing import read_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
@@ -68,7 +69,8 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         monitor_service(settings, "scheduler", name, broker=connection, store=store),
         open_span_exporter(name) as spans,
     ):
-        installation = await migrate_when_available(store, shards=settings.shards)
+        public_key = get_public_key(keys.claims.secrets_key())
+        installation = await migrate_when_available(store, shards=settings.shards, secrets_public_key=public_key)
         if "shards" in settings.model_fields_set and settings.shards != installation.shards:
             log.warning(
                 "WARRENER_SHARDS is ignored, because the number of shards is fixed when the database is created",

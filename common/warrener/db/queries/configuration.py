@@ -1,4 +1,4 @@
-"""SQL queries for the installation-wide settings and for the versioned configuration files."""
+"""SQL queries for the installation-wide settings, the projects' secrets and the versioned configuration files."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from dataclasses import asdict
 from datetime import datetime
 from functools import cache
 
-from sqlalchemy import Connection, Executable, Table, func, insert, select
+from sqlalchemy import Connection, Executable, Table, func, insert, select, update
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.db.queries.base import BaseQueries
-from warrener.db.rows.configuration import ConfigFileRow, SettingRow
-from warrener.db.tables import configuration
+from warrener.db.rows.configuration import ConfigFileRow, SecretRow, SettingRow
+from warrener.db.tables import configuration, installation, secrets
 
 
 class SettingQueries(BaseQueries):
@@ -36,6 +36,27 @@ class SettingQueries(BaseQueries):
         version: int = self._connection.execute(_newest_version(configuration)).scalar_one() + 1
         self._upsert(configuration, [asdict(SettingRow(name, value, version, at))])
         return version
+
+
+class SecretQueries(BaseQueries):
+    """Queries for the sealed secrets of projects, and for the public key that seals them."""
+
+    def list_all(self, project: str) -> Sequence[SecretRow]:
+        return self._fetch_all(SecretRow, select(secrets).where(secrets.c.project == project).order_by(secrets.c.name))
+
+    def put(self, row: SecretRow) -> None:
+        self._upsert(secrets, [asdict(row)])
+
+    def delete(self, project: str, name: str) -> bool:
+        """Delete a secret, and return whether it existed."""
+        return bool(self._delete(secrets, secrets.c.project == project, secrets.c.name == name))
+
+    def get_public_key(self) -> str | None:
+        return self._connection.execute(select(installation.c.secrets_public_key)).scalar()
+
+    def set_public_key(self, key: str) -> None:
+        if self.get_public_key() != key:
+            self._connection.execute(update(installation).values(secrets_public_key=key))
 
 
 _RETAINED_VERSIONS = 100

@@ -37,3 +37,14 @@ class ConfigFileRow:
     text: str
     by: str
     at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class SecretRow:
+    """A secret of a project's jobs. `sealed` is the result of `warrener.messages.encryption.seal`."""
+
+    project: str
+    name: str
+    sealed: str
+    by: str
+    at: datetime

@@ -105,7 +105,7 @@ def keys(
 
 _KEY_FILES = (
     ("submit.key", "signs submissions; for schedulers, and clients that submit through the broker"),
-    ("claims.key", "signs claim tokens; for schedulers"),
+    ("claims.key", "signs claim tokens, and decrypts the secrets of projects; for schedulers"),
     ("dispatch.key", "signs dispatches; for schedulers"),
     ("dispatch.pub", "verifies dispatches; for every worker host"),
     ("gossip.key", "encrypts gossip; for every host that runs `warrener serve agent` or sets WARRENER_AGENT"),

@@ -75,6 +75,7 @@ _SET_EPILOG = f"""
   warrener admin set "limit/writer:*" 1       # 1 for each matching name
   warrener admin set limit/api rate=100/1m    # at most 100 starts per minute
   warrener admin set setting/log debug        # in all running services
+  warrener admin set secret/db                # asks for it, or reads stdin
   warrener admin set subscription/ops topics=runs states=failed
 
 {_format_kinds("apply")}
@@ -145,6 +146,9 @@ def apply(
     content, lines = parse_yaml(text, name)
     if not isinstance(content, dict):
         raise InvalidWorkflowError([f"{name}: expected a mapping with sections such as targets: or limits:"])
+    if "secrets" in content:
+        advice = "a file must not hold secrets; use `warrener admin set secret/NAME`"
+        raise InvalidWorkflowError([f"{name}:{lines['secrets',]}: {advice}"])
     if problems := format_problems(find_non_json(content), build_locator(name, lines)):
         raise InvalidWorkflowError(problems)
     try:
@@ -212,15 +216,29 @@ def set_object(
 
     _, kind, name = parse_reference("apply", text)
     values, fields = values or [], dict[str, "Json"]()
-    if not values and (kind.shorthand or kind.is_singleton):
+    if kind.name == "secret":
+        fields["value"] = _read_secret(name, has_arguments=bool(values))
+    elif not values and (kind.shorthand or kind.is_singleton):
         raise InvalidRequestError("specify a VALUE or FIELD=VALUE; `warrener admin set --help` has examples")
-    if kind.shorthand and "=" not in values[0]:
+    elif kind.shorthand and "=" not in values[0]:
         value = values.pop(0)
         fields[kind.shorthand] = int(value) if re.fullmatch(r"[0-9]{1,18}", value) else value
     fields |= parse_pairs("the field", values)
     with open_client() as client:
         file = {kind.plural: fields if kind.is_singleton else {name: fields}}
         _print_applied(client.apply(file, project=project, dry_run=dry_run), as_json=as_json)
+
+
+def _read_secret(name: str, *, has_arguments: bool) -> str:
+    from warrener_services.cli.input_parsing import read_stdin
+
+    if has_arguments:
+        raise InvalidRequestError(
+            "other users can see a command's arguments; type the secret at the prompt, or pipe it in"
+        )
+    if sys.stdin is not None and sys.stdin.isatty():
+        return str(typer.prompt(f"Value of {name}", hide_input=True, err=True))
+    return read_stdin().removesuffix("\n")
 
 
 @command(_DELETE_EPILOG)

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
         LimitTaskView,
         LimitView,
         SchedulingPolicyView,
+        SecretView,
         SuspensionView,
         TargetsFileView,
     )
@@ -153,6 +154,12 @@ def _print_targets(found: TargetsFileView) -> None:
         print_line(f"{name} has an account for each owner; `warrener admin get target/{name}` lists them")
     for name, reason in found.paused.items():
         print_line(f"{name} is paused {reason}")
+
+
+def _print_secrets(found: Sequence[SecretView]) -> None:
+    rows = [(item.name, item.by, format_age(item.at)) for item in found]
+    empty = "The project has no secrets. To add one: warrener admin set secret/NAME"
+    print_list(found, ("NAME", "SET BY", "CHANGED"), rows, empty=empty, as_json=False)
 
 
 def _print_settings(found: Sequence[ConfigValueView]) -> None:
@@ -308,6 +315,7 @@ _PRINTERS: Mapping[tuple[str, str], Callable[[Any], None]] = {
     ("limit", "list"): _print_limits,
     ("limit", "get"): _print_limit,
     ("policy", "get"): _print_policy,
+    ("secret", "list"): _print_secrets,
     ("setting", "list"): _print_settings,
     ("setting", "get"): lambda setting: _print_settings([setting]),
     ("source", "list"): partial(_print_consumers, "source", "Define them with `warrener admin apply`."),

@@ -11,9 +11,21 @@ from warrener_services.gateway.kinds import (
     limits,
     projects,
     runs,
+    secrets,
     settings,
     suspensions,
     targets,
 )
 
-__all__ = ["circuits", "dead_letters", "events", "limits", "projects", "runs", "settings", "suspensions", "targets"]
+__all__ = [
+    "circuits",
+    "dead_letters",
+    "events",
+    "limits",
+    "projects",
+    "runs",
+    "secrets",
+    "settings",
+    "suspensions",
+    "targets",
+]

@@ -72,6 +72,7 @@ NAVIGATION = (
 USER_NAVIGATION = (
     NavigationItem("Projects", "/projects", "folder", "p"),
     NavigationItem("Members", "/members", "user", "m"),
+    NavigationItem("Secrets", "/secrets", "key", "e"),
     NavigationItem("Audit log", "/audit", "history", "h"),
     NavigationItem("API tokens", "/tokens", "key", "t"),
 )
@@ -81,6 +82,7 @@ _PROJECT_PATHS = (
     "/workflows",
     "/datasets",
     "/members",
+    "/secrets",
     f"{API_PREFIX}/workflows",
     f"{API_PREFIX}/schedules",
     f"{API_PREFIX}/deployments",

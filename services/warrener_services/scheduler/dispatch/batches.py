@@ -13,11 +13,13 @@ from warrener.core import task_queues
 from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import qualify_name
+from warrener.core.redaction import SECRET_PREFIX
 from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.trace_ids import format_traceparent
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch, UploadDownloadLink
+from warrener.messages.encryption import encrypt, unseal
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
@@ -184,6 +186,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if policy.is_driver:
         own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:
+        own_fields += _serialize_secrets(tick, row, spec) if SECRET_PREFIX in spec else ""
         if not has_fast_inputs(row):
             own_fields += ',"is_fast":false'
         own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
@@ -192,6 +195,19 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+
+
+def _serialize_secrets(tick: Tick, row: TaskRow, spec: str) -> str:
+    """Serialize the `secrets` field, which holds the secrets that a job names, encrypted for its pool."""
+    references, keys, found = json.loads(spec).get("secrets", {}).values(), tick.config.keys.claims, {}
+    for secret in tick.tx.secrets.list_all(row.project):
+        if SECRET_PREFIX + secret.name in references:
+            try:
+                value = unseal(keys.secrets_key(), row.project, secret.name, secret.sealed)
+                found[secret.name] = encrypt(keys.secrets_key(row.pool), row.project, secret.name, value)
+            except ValueError:
+                found[secret.name] = ""  # The worker fails the job, and says why.
+    return f',"secrets":{dump_json(found)}'
 
 
 def _serialize_upload_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:

@@ -275,6 +275,7 @@ class TickOutbox:
                 limit=replies.limit,
                 last_heartbeat_seq=self._get_heartbeat_seq(worker),
                 instance_token=replies.proof,
+                secrets_key=self._config.keys.claims.secrets_key(get_worker_pool(worker)),
             )
             message = self._encode_message(INBOX_EXCHANGE, f"worker.{worker}", body, priority=9, expires=_REPLY_TTL)
             if len(message.body) <= MAX_BODY_BYTES or number <= 1:

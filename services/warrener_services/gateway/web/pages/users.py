@@ -1,4 +1,4 @@
-"""The pages of a shared installation: projects, their members, API tokens and the audit log."""
+"""The pages of a shared installation: projects, their members and secrets, API tokens and the audit log."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from fastapi import APIRouter, Request, Response
 
 from warrener.api.users import UserName
 from warrener.core.durations import parse_duration
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.kinds.secrets import list_secrets
 from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes import audit, users
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep
@@ -29,6 +31,13 @@ async def show_members(request: Request, project: ProjectDep, gateway: GatewayDe
     """Show the users and groups that have a role in a project."""
     members = await users.list_members(project, gateway)
     return render(request, "members.html", project=project, name=project, members=members)
+
+
+@router.get("/secrets")
+async def show_secrets(request: Request, project: ProjectDep, gateway: GatewayDep) -> Response:
+    """Show the names of a project's secrets."""
+    secrets = await list_secrets(KindRequest(gateway, project=project))
+    return render(request, "secrets.html", project=project, name=project, secrets=secrets)
 
 
 @router.get("/tokens")
