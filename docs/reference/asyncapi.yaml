@@ -1745,6 +1745,13 @@ components:
           - $ref: '#/components/schemas/UploadDownloadLink'
           - type: 'null'
           default: null
+        secrets:
+          additionalProperties:
+            type: string
+          propertyNames:
+            maxLength: 255
+          title: Secrets
+          type: object
         traceparent:
           anyOf:
           - pattern: ^00-[0-9a-f]{32}-[0-9a-f]{16}-0[01]$
@@ -4033,6 +4040,11 @@ components:
           - type: 'null'
           default: null
           title: Instance Token
+        secrets_key:
+          default: ''
+          maxLength: 255
+          title: Secrets Key
+          type: string
       required:
       - instance_id
       - kind

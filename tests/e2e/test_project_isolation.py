@@ -81,8 +81,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedServer]:
             stack.enter_context(start_blocking_portal()).wrap_async_context_manager(run_mail_server())
         )
         web, secrets = stack.enter_context(WebServer().serve()), directory / "secrets"
-        for name in ("of-default", "projects/ocean/db"):
-            write_secret(secrets / name, CANARY)
+        write_secret(secrets / "of-default", CANARY)
         for project in PROJECTS:
             write_secret(secrets / f"projects/{project}/webhooks/key", CANARY + project)
             write_secret(secrets / f"projects/{project}/webhooks/chat", web.url(f"/{CANARY}/{project}"))
@@ -120,6 +119,7 @@ def run_task(client: Client, task: dict[str, Any], **fields: Any) -> Any:
 
 
 def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: SharedServer) -> None:
+    server.ocean.apply({"secrets": {"db": CANARY}})
     scripts = {
         "prints": f'test ${{#VALUE}} = {len(CANARY)}; echo "printed $VALUE"; seq 50000; echo "$VALUE" >&2',
         "reports": """echo "0.5 $VALUE" >> $WARRENER_PROGRESS; printf '"%s"' $VALUE > $WARRENER_OUTPUT""",
@@ -175,8 +175,9 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
 
 @pytest.mark.parametrize("name", ["db", "of-default", "key"])
 def test_job_gets_no_secret_of_another_project_or_of_a_webhook(server: SharedServer, name: str) -> None:
+    server.ocean.apply({"secrets": {"db": CANARY}})
     task = run_task(server.land, {"shell": "true", "env": {"VALUE": f"secret://{name}"}})
-    assert f"there is no file projects/land/{name} " in task.message
+    assert f"the secret {name!r} is not set" in task.message
 
 
 def test_sources_with_the_same_name_are_independent(server: SharedServer) -> None:

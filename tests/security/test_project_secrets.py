@@ -73,7 +73,7 @@ def test_secret_survives_a_crash_and_a_restore_without_being_stored(tmp_path):
         shell.check_output("admin", "delete", "secret/db", *ocean)
         failed = shell.run("run", "w.yaml", *ocean)
         assert "the secret 'db' is not set" in failed.stdout + failed.stderr
-    shell.check_output("admin", "restore", "backup", "--replace")
+    shell.check_output("admin", "restore", "backup")
     with shell.run_up():
         done = shell.run("run", "w.yaml", *ocean)
         assert "*** has 8" in done.stdout + done.stderr

@@ -129,6 +129,16 @@ async def test_job_cannot_work_where_it_could_redirect_its_worker(worker, tmp_pa
     assert "but it runs in a sandbox" in str(await worker.expect_failure(assignment))
 
 
+async def test_memory_limit_applies(worker):
+    assignment = worker.make_assignment("{ head -c 200M /dev/zero; sleep 60; } | tail", resources={"memory": "50MB"})
+    assert (await worker.expect_failure(assignment)).cause == "oom"
+
+
+async def test_large_environment_arrives(worker):
+    await worker.executor.execute(worker.make_assignment("echo ${#A}", env=dict.fromkeys("ABCDE", "x" * 30_000)))
+    assert worker.output["stdout"] == "30000\n"
+
+
 async def test_checkpoint_survives_but_temporary_files_do_not(worker):
     script = 'for d in "$WARRENER_CHECKPOINT" ~ /tmp; do echo >>"$d/n"; wc -l <"$d/n"; done'
     for attempt in (1, 2):

@@ -22,7 +22,7 @@ keys:
 
 workflowSecrets:
   existingSecret: "" # Workflows can use each of its entries as secret://NAME.
-  items: [] # If set, only these entries are used, such as {key: ocean-db, path: projects/ocean/db}.
+  items: [] # If set, only these entries are used, such as {key: chat, path: projects/ocean/webhooks/chat}.
 
 # The volume at /data. All workers share it, unless `storage.url` is set. Then only the Kubernetes worker has it.
 volume:

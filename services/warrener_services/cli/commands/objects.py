@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Mapping
 from functools import partial
+from getpass import getpass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -237,7 +238,7 @@ def _read_secret(name: str, *, has_arguments: bool) -> str:
             "other users can see a command's arguments; type the secret at the prompt, or pipe it in"
         )
     if sys.stdin is not None and sys.stdin.isatty():
-        return str(typer.prompt(f"Value of {name}", hide_input=True, err=True))
+        return getpass(f"Value of {name}: ")
     return read_stdin().removesuffix("\n")
 
 
