@@ -103,8 +103,8 @@ def main(batch: str, index: str, job: str) -> None:
     if not claim_attempt(
         ".", f"{os.path.basename(batch)} {index} {job} {os.environ.get('SLURMD_NODENAME', '')}".strip()
     ):
-        is_withdrawn = not os.stat("owner").st_size  # Its cancellation is on its way, and is no failure.
-        sys.exit(0 if is_withdrawn else f"job {job}: {directory} is already claimed by another job")
+        sys.stderr.write(f"job {job}: {directory} is already claimed by another job, or was withdrawn\n")
+        sys.exit(1 if os.stat("owner").st_size else 0)  # A job whose cancellation is on its way has not failed.
     set_stdin(announce_start(has_secrets=has_secrets))
     options = ["--time-reduced"] if os.path.exists(os.path.join(batch, "time-reduced")) else []
     # The runner writes its process record to stdout. Discard it, because the batch log is only for errors.
