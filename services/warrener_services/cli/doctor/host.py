@@ -327,7 +327,7 @@ def evaluate_cgroups(groups: CgroupManager | None) -> DoctorFinding:
     if groups is None:
         message = (
             "no cgroup: `memory` is enforced by sampling, and `disk` for each file; `cpus` and "
-            "`gpus` are counted, but not enforced. See docs/operating/resources.md to change this"
+            "`gpus` are counted, but not enforced. See docs/operating/installing.md to change this"
         )
         return skipped("resources", message)
     enforced, counted = (
