@@ -60,7 +60,7 @@ class FileReferenceQueries(BaseQueries):
 
     def get_owners(self, project: str) -> dict[RunId, str]:
         """Return the owner of each of a project's runs."""
-        return dict(self._connection.execute(select(runs.c.id, runs.c.owner).filter_by(project=project)).tuples().all())
+        return dict(self._connection.execute(select(runs.c.id, runs.c.owner).filter_by(project=project)).all())
 
     def sum_usage(self, project: str, since: datetime) -> dict[str, tuple[int, int, float, float]]:
         """Return each owner's runs since a time, with their jobs, used CPU seconds and reserved core seconds."""
