@@ -39,6 +39,8 @@ def hunt(script):
 @warrener.workflow
 def flow():
     print(subprocess.getoutput({script!r}), hunt({script!r})[0], sep="\\n")
+    os.symlink({home!r}, "link")  # The worker delivers the next output, and must not follow this.
+    open(warrener.shell("echo > {{outputs}}", outputs="link/planted")).close()
 """
 
 
@@ -64,7 +66,7 @@ def test_no_code_of_a_user_finds_the_broker_password_or_another_project(amqp_url
         "state/secrets/name": "treasure",
         "data/other/results": "treasure",
         "data/default/own": "own file\n",
-        "data/default/flow.py": FLOW.format(script=script),
+        "data/default/flow.py": FLOW.format(script=script, home=str(home)),
         "data/default/hunt.yaml": json.dumps({"workflow": "hunt", "tasks": tasks}),
     }
     for name, text in files.items():
@@ -92,7 +94,8 @@ def test_no_code_of_a_user_finds_the_broker_password_or_another_project(amqp_url
     with subprocess.Popen([*program, "up"], env=server_env, cwd=home, **options) as server:
         try:
             wait_until_ready(server)
-            output = run("run", "hunt.yaml") + run("run", "flow.py")
+            assert ("that this worker may write" in run("run", "flow.py")) == has_sandbox
+            output = run("logs", "last", "workflow") + run("run", "hunt.yaml")
             findings = map(json.loads, run("admin", "doctor", "--json", env=server_env, cwd=home).splitlines())
         finally:
             server.send_signal(signal.SIGINT)
@@ -102,7 +105,7 @@ def test_no_code_of_a_user_finds_the_broker_password_or_another_project(amqp_url
         output.count(f"FOUND {home}/broker"),
         output.count(f"FOUND {home}/data/other/results"),
         "FOUND" in output,
-        any(home.rglob("planted")),
+        (home / "planted").exists() or (home / "data/planted").exists(),
         next(finding["status"] for finding in findings if finding["subject"] == "sandbox"),
     )
     assert observed == {True: (0, 0, False, False, "ok"), False: (6, 6, True, True, "warning")}[has_sandbox], output

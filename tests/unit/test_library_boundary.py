@@ -8,6 +8,7 @@ EXCEPTIONS = {
     "warrener.__main__": "It is run with `python -m warrener`.",
     "warrener.replay": "It is an app that users start by its module name.",
     "warrener.targets.fork_server": "It is started as a separate process.",
+    "warrener.targets.sandbox_runner": "It is started as a separate process.",
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
     "warrener.sdk.driver_process": "The entry point of function jobs imports it by name.",
     "warrener.sdk.global_changes": "It runs in the process of a workflow function.",

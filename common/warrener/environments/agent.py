@@ -15,11 +15,11 @@ import platform
 import shutil
 import signal
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from warrener.core.ids import RunId
 from warrener.core.system import open_input_pipe
@@ -38,9 +38,6 @@ from warrener.environments.lifecycle import (
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.fs.tree_removal import remove_tree
-
-if TYPE_CHECKING:
-    from warrener.targets.sandbox import Sandbox
 
 _PACKAGE_LIST = ".packages"
 _MAX_PACKAGE_LIST_BYTES = 1 << 24
@@ -176,11 +173,21 @@ class EnvironmentAgent:
 
 
 class SandboxedEnvironmentAgent(EnvironmentAgent):
-    """Runs every command in a sandbox, in which it can write only its builds. `scratch` is removed at the end."""
+    """Runs every command in a sandbox, in which it can write only its builds.
 
-    def __init__(self, envs_dir: Path, checker: EnvironmentIntegrityChecker, sandbox: Sandbox, scratch: Path) -> None:
+    `build_command` and `environ` come from a `warrener.targets.sandbox.Sandbox`. `scratch` is removed at the end.
+    """
+
+    def __init__(
+        self,
+        envs_dir: Path,
+        checker: EnvironmentIntegrityChecker,
+        build_command: Callable[[Path, list[Path], list[Path]], list[str]],
+        environ: Mapping[str, str],
+        scratch: Path,
+    ) -> None:
         super().__init__(envs_dir, checker)
-        self._sandbox, self._scratch = sandbox, scratch
+        self._build_command, self._environ, self._scratch = build_command, environ, scratch
 
     async def close(self) -> None:
         await super().close()
@@ -188,13 +195,13 @@ class SandboxedEnvironmentAgent(EnvironmentAgent):
             await run_in_thread(remove_tree, str(self._scratch))
 
     async def describe(self) -> dict[str, Any]:
-        return await super().describe() | {"environ": self._sandbox.select_env(is_installer=True)}
+        return await super().describe() | {"environ": self._environ}
 
     async def start_command(self, key: str, argv: Sequence[str], environ: Mapping[str, str], path: str | None) -> None:
         builds, output = [*map(Path, self._builds)], _OutputQueue(_MAX_BUFFERED_CHUNKS)
         for directory in builds:
             await run_in_thread(get_sandbox_marker(directory).touch)
-        prefix = await run_in_thread(self._sandbox.build_command, self._scratch, [*self._had_uses], builds)
+        prefix = await run_in_thread(self._build_command, self._scratch, [*self._had_uses], builds)
         options = [word for pair in environ.items() for word in ("--setenv", *pair)]
         if any("\0" in word for word in options):  # What follows would be an option of the sandbox.
             raise OSError("an environment variable contains NUL")

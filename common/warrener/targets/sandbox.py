@@ -25,10 +25,8 @@ from warrener.config.config_file import (
     load_configuration,
 )
 from warrener.config.settings import Settings
-from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.errors import InvalidSettingsError
 from warrener.files.local_access import LocalAccess, get_fixed_part
-from warrener.messages.dispatches import Dispatch
-from warrener.workflows.spec.confinement import check_dispatch, find_host_requirement
 
 _OPTIONS = (
     "--unshare-user", "--unshare-pid", "--unshare-ipc", "--cap-drop", "ALL", "--new-session", "--die-with-parent",
@@ -57,10 +55,10 @@ class Sandbox:
     def __init__(self, settings: Settings) -> None:
         self._settings, self._access = settings, LocalAccess.from_settings(settings)
         self._program = shutil.which("bwrap") or "/usr/bin/bwrap"
-        python = (sys.prefix, sys.base_prefix, site.getusersitepackages(), Path(__file__).parents[1])
+        python = (sys.prefix, sys.base_prefix, site.getusersitepackages(), str(Path(__file__).parents[1]))
         self._software = [*map(Path, (*_SYSTEM_PATHS, *python)), Path("/etc/resolv.conf").resolve()]
         variables = os.environ | load_configuration().variables
-        private = (
+        private: tuple[Path | str, ...] = (
             *self._access.forbidden,
             "/etc/warrener",
             get_user_config_path().parent,
@@ -82,7 +80,9 @@ class Sandbox:
         """
         roots = dict.fromkeys([*self._software, *self._access.list_roots()], "--ro-bind-try")
         roots |= dict.fromkeys(self._access.list_roots(writing=True), "--bind-try")
-        mounts = {path: [kind, root.resolve()] for root, kind in roots.items() for path in _list_names(root)}
+        mounts: dict[Path, list[Path | str]] = {
+            path: [kind, root.resolve()] for root, kind in roots.items() for path in _list_names(root)
+        }
         projects = {fixed.resolve() for root in self._access.readable if (fixed := get_fixed_part(root)) != root}
         hidden = [*filter(os.path.exists, self._private | projects)]
         for path, (_, source) in [*mounts.items()]:
@@ -125,7 +125,7 @@ class Sandbox:
             if getattr(settings, name):
                 return f"WARRENER_{name.upper()} would give jobs what it hides; set that to false"
         self._access.validate_roots()
-        used = {Path(path).resolve() for path in (*self._private, *self._software, *os.get_exec_path(), *sys.path)}
+        used = {path.resolve() for path in (*self._private, *self._software, *map(Path, os.get_exec_path() + sys.path))}
         for root in map(Path.resolve, self._access.writable):
             inner = [path for path in used if path.is_relative_to(get_fixed_part(root))]
             if inner := inner or [path for path in roots if root in path.parents]:
@@ -156,11 +156,3 @@ def _list_names(path: Path) -> set[Path]:
     """Return a path's real location, and the path itself unless the system's directories already have that link."""
     is_shown = any(str(parent) in _SYSTEM_PATHS for parent in path.parents)
     return {path.resolve()} if is_shown else {path.resolve(), path.absolute()}
-
-
-def confine_container(dispatch: Dispatch) -> Dispatch:
-    """Return a task with an image as a confined one, or raise `TaskFailedError`. No engine can run in a sandbox."""
-    if reason := find_host_requirement(dispatch.task_kind, dispatch.body):
-        raise TaskFailedError(FailureCause.REJECTED, f"a worker with a sandbox confines containers, but {reason}")
-    check_dispatch(confined := dispatch.model_copy(update={"is_confined": True}))
-    return confined

@@ -143,12 +143,14 @@ class EnvironmentTaskExecutor:
         site = self._provider.site
         agent = EnvironmentAgent(site.environments_dir, self._checker)
         if self._sandbox is not None and manager == "container":
-            from warrener.targets.sandbox import confine_container
+            from warrener.workflows.spec.confinement import confine_container
 
             confine_container(assignment.dispatch)
         elif self._sandbox is not None:
-            scratch = site.get_attempt_work_dir(assignment.ref)
-            agent = SandboxedEnvironmentAgent(site.environments_dir, self._checker, self._sandbox, scratch)
+            scratch, environ = site.get_attempt_work_dir(assignment.ref), self._sandbox.select_env(is_installer=True)
+            agent = SandboxedEnvironmentAgent(
+                site.environments_dir, self._checker, self._sandbox.build_command, environ, scratch
+            )
         try:
             yield agent.call
         finally:

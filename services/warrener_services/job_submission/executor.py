@@ -292,7 +292,7 @@ class JobExecutor:
             and assignment.ref not in self._handles
             and assignment.parse_spec(JobSpec).is_in_container
         ):
-            from warrener.targets.sandbox import confine_container
+            from warrener.workflows.spec.confinement import confine_container
 
             assignment.dispatch = confine_container(assignment.dispatch)
         job = replace(await self._prepare(assignment), received_ns=received_ns)

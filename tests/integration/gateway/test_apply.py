@@ -43,7 +43,8 @@ async def test_sequence_of_files_behaves_like_updates_of_a_dictionary(client: As
     rng, stored = Random(1), dict[str, Any](policy={})
     for _ in range(10):
         file, expected = {}, {}
-        for kind in rng.sample(list_kinds("apply"), 5):
+        # A secret is never "unchanged", because that answer would confirm a guess of its value.
+        for kind in rng.sample([kind for kind in list_kinds("apply") if kind.name != "secret"], 5):
             name, definition = rng.choice(NAMES.get(kind.name, ["a", "b"])), rng.choice(DEFINITIONS[kind.name])
             file[kind.plural], key = {name: definition} if name else definition, f"{kind.name}/{name}".rstrip("/")
             expected[key] = "created" if key not in stored else "unchanged" if stored[key] == definition else "changed"

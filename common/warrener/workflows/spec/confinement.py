@@ -88,6 +88,14 @@ def check_dispatch(dispatch: Dispatch) -> None:
         raise build_confinement_error("its image has an invalid name; use one from a registry")
 
 
+def confine_container(dispatch: Dispatch) -> Dispatch:
+    """Return a task with an image as a confined one, or raise `TaskFailedError`. No engine can run in a sandbox."""
+    if reason := find_host_requirement(dispatch.task_kind, dispatch.body):
+        raise TaskFailedError(FailureCause.REJECTED, f"a worker with a sandbox confines containers, but {reason}")
+    check_dispatch(confined := dispatch.model_copy(update={"is_confined": True}))
+    return confined
+
+
 def check_access(access: LocalAccess) -> None:
     """Raise `TaskFailedError` if a worker would use any file of its host for a workflow."""
     if access.trusts_workflows:
