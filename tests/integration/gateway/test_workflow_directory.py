@@ -43,6 +43,13 @@ async def test_directory_that_workers_cannot_use_is_uploaded_or_rejected(
     assert "code" not in await client.prepare(uses)
 
 
+async def test_directory_is_uploaded_for_pool_without_workers(client: AsyncClient, tmp_path: Path) -> None:
+    (tmp_path / "plot.py").touch()
+    (uses := tmp_path / "uses.yaml").write_text("workflow: uses\ntasks: {t: {shell: python plot.py}}")
+    await client.apply({"projects": {"red": {}}, "pools": {"red": {"projects": ["red"]}}})
+    assert (await client.prepare(uses, project="red"))["code"]["directory"] == str(tmp_path)
+
+
 async def test_definition_without_directory_is_rejected_if_it_needs_one(client: AsyncClient) -> None:
     staging = {"workflow": "w", "tasks": {"t": {"stage": [{"from": "file:in", "to": "in"}]}}}
     publishing = {"workflow": "w", "publish": ["o"], "tasks": {"t": {"shell": "date > o", "outputs": ["o"]}}}

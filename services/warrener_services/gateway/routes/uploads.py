@@ -30,6 +30,7 @@ from warrener.api.uploads import (
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
+from warrener.core.pools import DEFAULT_POOL
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.users import TokenScanner
@@ -232,6 +233,9 @@ async def _is_directory_shared(gateway: GatewayContext, project: str, directory:
             return False
         return True
     workers = await gateway.read(lambda tx: tx.workers.list_serving(project, gateway.clock.now()))
+    if not any(worker.kind in (TaskKind.JOB, TaskKind.STAGE) for worker in workers):
+        # A project's own pool rarely sees its users' directories, and an upload also works if it does.
+        return DEFAULT_POOL in await gateway.read(lambda tx: tx.pools.load().list_serving(project))
     for kind in (TaskKind.JOB, TaskKind.STAGE):
         known = [worker.attributes.file_roots for worker in workers if worker.kind == kind and worker.attributes]
         roots = [root for advertised in known for root in advertised or ()]
