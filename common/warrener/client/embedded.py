@@ -112,7 +112,8 @@ def connect(
         from warrener.config.settings import Settings
 
         settings = configuration.read_settings(Settings)
-        with Client(build_gateway_address(settings, session=session)) as client:
+        on_busy = None if session else lambda error, _: warnings.warn(f"waiting, because {error}", stacklevel=1)
+        with Client(build_gateway_address(settings, session=session), on_busy=on_busy) as client:
             if session is None:
                 name = _choose_shared_target(configuration, target, batch_options, pilots)
                 yield Connection(

@@ -245,7 +245,7 @@ class OverloadRetryPrinter:
 
     def __call__(self, error: OverloadedError, pause_s: float) -> None:
         if self._has_reported:
-            print_stderr(f"Still overloaded; retrying in {pause_s:.0f} s.")
+            print_stderr(f"Still not accepted; retrying in {pause_s:.0f} s.")
             return
         self._has_reported = True
         print_stderr(f"warrener: {error}")
