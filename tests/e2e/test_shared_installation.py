@@ -114,6 +114,7 @@ def _check_mistakes_change_nothing(server: SystemdHost) -> None:
     file = read_block("Apply the installation file", "yaml")
     for right, wrong, line in (("warrener.key", "other.key", 3), ("90d", "soon", 9), ("maintainer", "boss", 14)):
         assert f"stdin:{line}: " in server.run("warrener admin apply -", file.replace(right, wrong), exit_code=2)
+    assert "not for wf." in server.run("warrener admin apply -", file.replace("//warrener.", "//wf."), exit_code=2)
     assert "unit/warrener-pool-genomics created" in server.run("warrener admin apply - --dry-run", file)
     server.run("test ! -e /etc/warrener && ! id warrener")
 
@@ -150,6 +151,7 @@ def _check_changes_keep_jobs_running(department: Department) -> None:
     job, services = wait_until_sync(lambda: server.run(find_job), ignore=AssertionError), server.run(PIDS)
     department.edit_and_follow("Add a project")
     department.edit_and_follow("Add a worker host")
+    assert "warrener-pool-genomics runs with a sandbox" in department.node.run("warrener admin doctor")
     department.follow("Change a pool's password")
     assert (server.run(find_job), server.run(PIDS)) == (job, services)
     server.run(f"kill {job}")

@@ -71,7 +71,9 @@ _MailServer = Annotated[
     ),
 ]
 _MailAddress = Annotated[str, _require_match(r"[^\s@,]+@[^\s@,]+", "write an address such as ops@example.org")]
-_HostName = Annotated[str, _require_match(r"[a-z0-9][a-z0-9-]{0,19}", "use up to 20 of the characters a-z, 0-9 and -")]
+_HostName = Annotated[
+    str, _require_match(r"[a-z0-9][a-z0-9-]{0,19}", "write a short name without its domain: up to 20 of a-z, 0-9 and -")
+]
 _Settings = Annotated[dict[str, Any], AfterValidator(_parse_settings)]
 
 

@@ -104,6 +104,23 @@ def evaluate_gateway(
         )
 
 
+async def check_pool_workers(settings: Settings) -> list[DoctorFinding]:
+    """Check that each pool that lists projects has workers."""
+    if not settings.gateway and not settings.listen:
+        return []
+    try:
+        async with AsyncClient(build_gateway_address(settings)) as client:
+            pools = await client.list_pools()
+    except WarrenerError:
+        return []  # The caller is no administrator, or the check of the gateway reports this.
+    remedy = "on its hosts, apply the join file if you have not yet, and read the workers' log"
+    return [
+        warning("pools", f"the pool {pool.name} of {', '.join(pool.projects)} has no running worker", remedy)
+        for pool in pools
+        if pool.projects and not pool.workers and pool.revoked_at is None
+    ]
+
+
 _UI_SUBJECT = "web UI"
 _UI_TIMEOUT_S = 10.0
 _UI_REMEDY = "set WARRENER_PUBLIC_URL on the gateway to the address that you open in a browser, or correct the proxy"

@@ -19,14 +19,15 @@ from rich.text import Text
 
 from warrener.config.settings import Settings
 from warrener.core.control_characters import shorten_reason, strip_control_characters
-from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault
+from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault, skipped
 from warrener.core.errors import WarrenerError
 from warrener.core.redaction import redact_secrets
 from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, targets
 from warrener_services.cli.doctor.host import DoctorCheck
 from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
-from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.installation.host import check_pools, is_worker_host
+from warrener_services.cli.local_settings import may_set_up_host, read_settings
 
 _CHECK_TIMEOUT_S = 30.0
 _SUBJECT_WIDTH = len("archive directory")
@@ -51,6 +52,7 @@ _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("gossip", membership.check_membership),
     ("mail", gateway_and_mail.check_mail),
     ("gateway", gateway_and_mail.check_gateway),
+    ("pools", gateway_and_mail.check_pool_workers),
     ("web UI", gateway_and_mail.check_public_url),
 )
 
@@ -84,6 +86,11 @@ async def _collect_findings(
 
 async def _run_checks(settings: Settings) -> AsyncIterator[DoctorFinding]:
     """Run all checks concurrently, and yield their findings in order as soon as they are available."""
+    if is_worker_host() and may_set_up_host():  # Root's own settings are not those of the workers.
+        for finding in check_pools():
+            yield finding
+        yield skipped("server", "run this command on the server too, to check that these workers reach it")
+        return
     settings, discovery_findings = await _resolve_settings(settings)
     for finding in discovery_findings:
         yield finding

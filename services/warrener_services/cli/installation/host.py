@@ -155,7 +155,9 @@ class HostUpdate:
     def join(self, join: JoinDefinition) -> None:
         """Make this host a worker host of another server."""
         if layout.APPLIED_FILE.exists():
-            raise InvalidRequestError(f"this host is the server; apply the join file on {join.host}")
+            raise InvalidRequestError(
+                f"this host is the server, which `hosts` calls `server`; this join file is for {join.host}"
+            )
         address = (server := urlsplit(join.gateway).hostname or ""), layout.BROKER_TLS_PORT
         try:
             with socket.create_connection(address, timeout=20) as connection:
@@ -169,6 +171,11 @@ class HostUpdate:
         settings = {"seeds": server, "agent_profile": join.agent_profile}
         self.update_units([layout.build_agent_unit(join.host, join.keys, settings)])
         self.update_pools(join)
+
+
+def is_worker_host() -> bool:
+    """Return whether the caller is root on a host that a join file has set up."""
+    return os.geteuid() == 0 and any(layout.UNITS_DIR.glob("warrener-pool-*")) and not layout.APPLIED_FILE.exists()
 
 
 def check_pools() -> Iterator[DoctorFinding]:

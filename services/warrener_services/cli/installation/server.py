@@ -12,7 +12,9 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 from typing import TypeVar
+from urllib.parse import urlsplit
 
+from cryptography import x509
 from pydantic import BaseModel, ValidationError
 
 from warrener.api.admin import ApplyRequest, ApplyResponse, ObjectChange
@@ -80,6 +82,7 @@ def apply_to_host(
         return
     with lock_host(SERVER_PACKAGES):
         installation = load_installation(file)
+        _check_certificate_name(installation)
         with Client(layout.GATEWAY_URL, token=installation.token, project=project) as client:
             objects = {name: section for name, section in file.items() if name != "server"}
             objects["pools"] = {name: {"projects": [name]} for name in installation.pools} | file.get("pools", {})
@@ -150,6 +153,17 @@ def load_installation(file: Mapping[str, Json], keys_dir: Path = layout.KEYS_DIR
             f"{keys_dir / min(missing)} is missing; copy it from a backup, or run: warrener admin keys {keys_dir}"
         )
     return Installation(server, pools, keys | stored, inputs)
+
+
+def _check_certificate_name(installation: Installation) -> None:
+    """Reject a certificate for other names than the server's, which no user or worker host would accept."""
+    tls, host = installation.server.tls, urlsplit(installation.server.url).hostname or ""
+    with suppress(x509.ExtensionNotFound, ValueError):  # OpenSSL may still accept such a certificate.
+        certificate = x509.load_pem_x509_certificate(installation.inputs[tls.certificate].encode() if tls else b"")
+        extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+        names = [str(name.value).lower() for name in extension.value]
+        if host not in names and f"*.{host.partition('.')[2]}" not in names:
+            raise InvalidWorkflowError([f"server.url: the certificate is for {', '.join(names)}, but not for {host}"])
 
 
 def _list_pools(file: Mapping[str, Json]) -> dict[str, PoolDefinition]:
