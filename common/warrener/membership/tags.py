@@ -64,7 +64,9 @@ def format_worker_tag(tag: WorkerGossipTag, *, short: bool = False) -> str:
 def get_site_from_tags(tags: Mapping[str, str]) -> str:
     """Return a member's site from its site tag or else from a worker tag, or an empty string if it has none."""
     workers = (parse_worker_tag(text) for name, text in sorted(tags.items()) if name.startswith(WORKER_TAG_PREFIX))
-    return tags.get(SITE_TAG) or next((tag.site for tag in workers if tag is not None and tag.site), "")
+    if (site := tags.get(SITE_TAG, "")) not in ("", "local"):  # An agent that several pools share has the default site.
+        return site
+    return next((tag.site for tag in workers if tag is not None and tag.site), site)
 
 
 def parse_worker_tag(text: str) -> WorkerGossipTag | None:

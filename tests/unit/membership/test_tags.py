@@ -86,6 +86,7 @@ def test_member_site_comes_from_site_tag_or_else_from_worker_tag() -> None:
     }
     assert tags.get_site_from_tags(worker | {"site": "lab"}) == "lab"
     assert tags.get_site_from_tags(worker) == "local"
+    assert tags.get_site_from_tags({"site": "local", "w:job-b": worker["w:job-b"].replace("local", "lab")}) == "lab"
     assert tags.get_site_from_tags({"cfg": "1", "w:job-a": worker["w:job-a"]}) == ""
 
 
