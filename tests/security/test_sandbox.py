@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import signal
@@ -140,6 +141,17 @@ async def test_memory_limit_applies(worker):
 async def test_large_environment_arrives(worker):
     await worker.executor.execute(worker.make_assignment("echo ${#A}", env=dict.fromkeys("ABCDE", "x" * 30_000)))
     assert worker.output["stdout"] == "30000\n"
+
+
+async def test_job_that_a_dead_worker_has_prepared_starts_in_a_sandbox(worker, monkeypatch):
+    async def die(*_):
+        raise asyncio.CancelledError
+
+    monkeypatch.setattr(worker.target, "_launch", die)
+    with pytest.raises(asyncio.CancelledError):
+        await worker.executor.execute(worker.make_assignment(f"test ! -e {worker.secrets}"))
+    (restarted := worker.restart()).files.sandbox = worker.files.sandbox
+    await restarted.executor.execute(*await restarted.executor.recover())
 
 
 async def test_checkpoint_survives_but_temporary_files_do_not(worker):

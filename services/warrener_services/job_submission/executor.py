@@ -434,12 +434,20 @@ class JobExecutor:
                     recovered.append(assignment)
             except (ValueError, KeyError, TypeError, RecursionError) as error:
                 await self._discard_unreadable(handle, error)
+            is_unstarted = self.enforces_lease and isinstance(state, JobActive) and state.phase == "queued"
+            if is_unstarted and handle.ref in self._handles:
+                await self._discard_unstarted(handle)
         self._has_recovered = True
         return recovered
 
     def list_runs_with_jobs(self) -> set[RunId] | None:
         """Return the runs for which this worker has jobs at its target, or `None` if it has not found out yet."""
         return {ref.run for ref in self._handles} if self._has_recovered else None
+
+    async def _discard_unstarted(self, handle: JobHandle) -> None:
+        """Have a job staged again, because only staging gives it its sandbox, its confinement and its mounts."""
+        if isinstance(await self._kill_and_wait(handle, "revoked"), JobLost):  # Otherwise it has just started.
+            await self._remove_attempt(handle.ref)
 
     async def _discard_unreadable(self, handle: JobHandle, error: Exception) -> None:
         """Kill a job whose metadata is damaged. Its result could not be reported, so the task will be requeued."""
