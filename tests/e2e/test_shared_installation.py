@@ -136,7 +136,8 @@ def _check_first_result(department: Department) -> None:
     assert server.run(APPLY) == "There are no changes.\n"
     assert server.run("systemd-analyze verify /etc/systemd/system/warrener-*") == ""
     assert "token is missing" in server.run("WARRENER_GATEWAY=http://localhost:880 warrener auth whoami", exit_code=2)
-    assert "refused" in laptop.run(": </dev/tcp/warrener.example.org/5672", exit_code=1)
+    assert "refused" in laptop.run(": </dev/tcp/warrener.example.org/672", exit_code=1)
+    assert server.run("ss -Htn '( dport = 5432 or dport = 5672 )'") == ""  # A job could listen on these ports.
     assert server.run("cd /; runuser -u nobody -- find /etc/warrener -type f -readable 2>/dev/null || true") == ""
     credentials = "/etc/warrener/units/warrener-pool-genomics/broker_file /var/lib/warrener/agent/url"
     server.run(f"runuser -u warrener-genomics -G warrener -- wc {credentials}")

@@ -83,7 +83,8 @@ def parse_database_url(text: str) -> list[URL]:
 def _reject_unknown_parameters(url: URL) -> None:
     if url.query.get(_SESSION_PARAMETER, "primary") not in ("primary", "read-write"):
         raise InvalidSettingsError(f"WARRENER_STORE must select the primary server; remove {_SESSION_PARAMETER}")
-    unknown = sorted(url.query.keys() - _URL_PARAMETERS - {_SESSION_PARAMETER})
+    is_socket = not url.host and str(url.query.get("host")).startswith("/")
+    unknown = sorted(url.query.keys() - _URL_PARAMETERS - {_SESSION_PARAMETER, *["host"] * is_socket})
     if unknown:
         raise InvalidSettingsError(
             f"WARRENER_STORE has an unknown parameter {unknown[0][:40]!r}; for an encrypted connection, "

@@ -119,7 +119,7 @@ def restore_server(backup: VerifiedBackup) -> int:
             )
             with archive.open("rb") as file:
                 run("tar", "--extract", "--preserve-permissions", "-C", state, user=user, stdin=file)
-        create_database(installation)
+        create_database()
         number = asyncio.run(restore_backup(settings, backup))
         if settings.archive_dir.exists():
             run("chown", "--recursive", f"{layout.SERVICE_USER}:", settings.archive_dir)

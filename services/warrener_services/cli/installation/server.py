@@ -50,11 +50,11 @@ M = TypeVar("M", bound=BaseModel)
 
 SERVER_PACKAGES = {"psql": "postgresql", "rabbitmqctl": "rabbitmq-server", "nginx": "nginx", **WORKER_PACKAGES}
 _CREATE_DATABASE = r"""
-SET log_min_error_statement = panic;
-SELECT 'CREATE ROLE warrener' WHERE to_regrole('warrener') IS NULL \gexec
-ALTER ROLE warrener LOGIN PASSWORD :'password';
+SELECT 'CREATE USER ' || name FROM unnest(ARRAY['warrener', 'root']) AS name WHERE to_regrole(name) IS NULL \gexec
 SELECT 'CREATE DATABASE warrener OWNER warrener ENCODING UTF8 TEMPLATE template0'
     WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = 'warrener') \gexec
+GRANT warrener TO root;
+ALTER ROLE root IN DATABASE warrener SET role = warrener;
 """
 
 
@@ -217,7 +217,7 @@ def update_server(
     except UnavailableError:
         pool_users = {name: PoolRow(name).users for name in installation.pools}
         if update.record("database/warrener", "changed" if layout.APPLIED_FILE.exists() else "created"):
-            create_database(installation)
+            create_database()
             pool_users = _read_pool_users(installation)
     update.update_files(files)
     update.update_units([broker])
@@ -240,18 +240,17 @@ def update_server(
         update.update_files({path: HostFile(text, "root")}, hint)
 
 
-def create_database(installation: Installation) -> None:
-    """Create the database and its user unless they exist, and set the password."""
+def create_database() -> None:
+    """Create the database and its users unless they exist. They are Unix users, and have no passwords."""
     run("systemctl", "enable", "--now", "postgresql")
-    script = f"\\set password {installation.derive_password('database')}\n{_CREATE_DATABASE}"
-    run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--set=VERBOSITY=terse", user="postgres", input=script)
+    run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", user="postgres", input=_CREATE_DATABASE)
 
 
 def _read_pool_users(installation: Installation) -> dict[str, list[str]]:
     """Return the broker users of the pools that are active, or that the file will create."""
 
     async def read() -> dict[str, PoolRow]:
-        async with open_store(installation.store_url) as store:
+        async with open_store(layout.ROOT_STORE_URL) as store:
             if await store.read_raw(migrations.get_current_revision) is None:
                 return {}
             if await store.read_raw(migrations.is_up_to_date):

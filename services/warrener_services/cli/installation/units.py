@@ -29,8 +29,12 @@ PASSWORDS_KEY = "passwords.key"
 SERVICE_USER = VHOST = "warrener"
 SERVICES = ("scheduler", "gateway", "gossip")
 BROKER_TLS_PORT = 5671
+# While a server restarts, a job could listen on its port and collect passwords, unless the port is privileged.
 GATEWAY_URL = "http://127.0.0.1:880"
-"""The port is privileged, so that no job can listen on it and collect tokens while the gateway restarts."""
+_BROKER_ADDRESS = "127.0.0.1:672"
+_BIND_CAPABILITY = "AmbientCapabilities=CAP_NET_BIND_SERVICE"
+_STORE_URL = "postgresql://{user}@/warrener?host=/var/run/postgresql"
+ROOT_STORE_URL = _STORE_URL.format(user="root")
 MAX_POOL_NAME_CHARS = 23
 """The name of a Unix user has at most 32 characters."""
 
@@ -98,7 +102,7 @@ server {{
 }}
 """
 _RABBITMQ = """\
-listeners.tcp.default = 127.0.0.1:5672
+listeners.tcp.default = {address}
 listeners.ssl.default = {port}
 ssl_options.certfile = {tls}/certificate
 ssl_options.keyfile = {tls}/key
@@ -160,12 +164,8 @@ class Installation:
         return hmac.new(self.keys[PASSWORDS_KEY].strip().encode(), user.encode(), "sha256").hexdigest()
 
     def get_broker_url(self, user: str, *, is_local: bool = True) -> str:
-        scheme, host = ("amqp", "127.0.0.1") if is_local else ("amqps", urlsplit(self.server.url).hostname)
+        scheme, host = ("amqp", _BROKER_ADDRESS) if is_local else ("amqps", urlsplit(self.server.url).hostname)
         return f"{scheme}://{user}:{self.derive_password(user)}@{host}/{VHOST}"
-
-    @property
-    def store_url(self) -> str:
-        return f"postgresql://warrener:{self.derive_password('database')}@127.0.0.1/warrener"
 
     @property
     def token(self) -> str:
@@ -186,7 +186,11 @@ def build_server_units(installation: Installation) -> tuple[Unit, list[Unit], di
     tls = {name: installation.inputs[path] for name, path in server.tls or ()}
     proxy_dir, broker_dir = UNITS_DIR / "nginx", UNITS_DIR / "rabbitmq-server"
     proxy = _NGINX.format(url=url, port=url.port or 443, tls=proxy_dir, gateway=GATEWAY_URL)
-    broker = _RABBITMQ.format(port=BROKER_TLS_PORT, tls=broker_dir)
+    broker = _RABBITMQ.format(address=_BROKER_ADDRESS, port=BROKER_TLS_PORT, tls=broker_dir)
+    broker_files = {
+        Path("/etc/rabbitmq/conf.d/warrener.conf"): HostFile(_HEADER + broker),
+        SYSTEMD_DIR / "rabbitmq-server.service.d/warrener.conf": HostFile(f"{_HEADER}[Service]\n{_BIND_CAPABILITY}\n"),
+    }
     proxy_files = {proxy_dir / name: HostFile(text, "root") for name, text in tls.items()}
     proxy_files[Path("/etc/nginx/conf.d/warrener.conf")] = HostFile(_HEADER + proxy)
     backup_files = {
@@ -204,11 +208,7 @@ def build_server_units(installation: Installation) -> tuple[Unit, list[Unit], di
     # Erlang notices a renewed certificate by itself.
     files = {broker_dir / name: HostFile(text, "rabbitmq") for name, text in tls.items()}
     files[SERVER_CONFIG_FILE] = HostFile(_HEADER + root, "root")
-    return (
-        Unit("rabbitmq-server", {Path("/etc/rabbitmq/conf.d/warrener.conf"): HostFile(_HEADER + broker)}),
-        units,
-        files,
-    )
+    return Unit("rabbitmq-server", broker_files), units, files
 
 
 def build_root_settings(installation: Installation) -> dict[str, str]:
@@ -218,7 +218,7 @@ def build_root_settings(installation: Installation) -> dict[str, str]:
         "keys": str(KEYS_DIR),
         "gossip": f"agent://{STATE_DIR}/agent",
         "broker": installation.get_broker_url("warrener-scheduler"),
-        "store": installation.store_url,
+        "store": ROOT_STORE_URL,
         "gateway": GATEWAY_URL,
         "token": installation.token,
     }
@@ -281,10 +281,11 @@ def _build_control_settings(server: ServerDefinition, *, has_mail: bool) -> dict
 def _build_control_unit(installation: Installation, name: str) -> Unit:
     settings, options = _build_control_settings(installation.server, has_mail=name == "gossip"), ["NoNewPrivileges=yes"]
     secrets = {key: installation.inputs[path] for key, path in settings.items() if key.endswith(_COPIED_SETTINGS)}
-    secrets |= {"broker_file": installation.get_broker_url(f"warrener-{name}"), "store_file": installation.store_url}
+    secrets["broker_file"] = installation.get_broker_url(f"warrener-{name}")
+    settings["store"] = _STORE_URL.format(user=SERVICE_USER)
     if name == "gateway":
         settings["listen"], secrets["token_file"] = GATEWAY_URL, installation.token
-        options.append("AmbientCapabilities=CAP_NET_BIND_SERVICE")
+        options.append(_BIND_CAPABILITY)
     keys = {key: text for key, text in installation.keys.items() if key != PASSWORDS_KEY}
     return _build_service_unit(name, name, settings, secrets, keys, state_dir=STATE_DIR / "services", options=options)
 
