@@ -32,6 +32,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import Layer
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.transfers.base import SensorFileStatus
+from warrener.transfers.confined_paths import open_source
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.file import FileUrlTransfer
@@ -142,6 +143,16 @@ async def test_symlink_out_of_root_is_rejected(site: SiteLayout, directory: Path
                 site.get_run_dir(RUN) / "x",
             )
         assert failed.value.cause is FailureCause.REJECTED
+
+
+def test_workflow_directory_that_becomes_a_symlink_is_not_followed(site: SiteLayout, directory: Path) -> None:
+    (directory.parent / "secret").write_bytes(b"secret")
+    (project := directory / "project").mkdir()
+    checked = open_in_workflow(site, project, stage_roots=(directory,)).resolve("file:secret")
+    project.rmdir()
+    project.symlink_to(directory.parent)
+    with pytest.raises(TaskFailedError, match="symbolic link"):
+        open_source(checked)
 
 
 async def test_root_may_be_symlink(site: SiteLayout, directory: Path) -> None:

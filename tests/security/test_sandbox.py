@@ -18,6 +18,10 @@ from tests.support.terminal import wait_until_ready
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.environments.lifecycle import get_sandbox_marker
+from warrener.files.delivery import open_delivery
+from warrener.files.local_access import LocalAccess
+from warrener.files.manifest import EMPTY_DIGEST, Entry
+from warrener.files.workspace import open_store
 from warrener.targets.sandbox import Sandbox
 
 pytestmark = pytest.mark.sandbox
@@ -152,6 +156,16 @@ async def test_job_that_a_dead_worker_has_prepared_starts_in_a_sandbox(worker, m
         await worker.executor.execute(worker.make_assignment(f"test ! -e {worker.secrets}"))
     (restarted := worker.restart()).files.sandbox = worker.files.sandbox
     await restarted.executor.execute(*await restarted.executor.recover())
+
+
+def test_publishing_reads_nothing_through_a_link_that_has_replaced_a_directory(worker, tmp_path):
+    """The digest is checked too late, because a job can read the copy while it is written."""
+    worker.write_secret("key", "treasure")
+    (root := tmp_path / "root").mkdir()
+    (root / "checked").symlink_to(worker.secrets)
+    store, access = open_store(worker.site, "default"), LocalAccess((root,), (root,))
+    with open_delivery(root, store, access=access) as delivery, pytest.raises(NotADirectoryError):
+        delivery.place([Entry("key", "file", digest=EMPTY_DIGEST, source=f"{root}/checked/key")])
 
 
 async def test_checkpoint_survives_but_temporary_files_do_not(worker):

@@ -38,7 +38,14 @@ from warrener.files.directory_store import (
 )
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
-from warrener.fs.safe_io import close_on_fork, open_directory, open_regular_file, try_lock, write_atomically
+from warrener.fs.safe_io import (
+    close_on_fork,
+    open_directory,
+    open_regular_file,
+    open_resolved_file,
+    try_lock,
+    write_atomically,
+)
 from warrener.fs.threads import raise_if_cancelled
 
 STATE_DIR_NAME = ".warrener"
@@ -176,7 +183,9 @@ class Delivery:
         elif entry.kind == "file":
             descriptor = os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=dir_fd)
             try:
-                with open_regular_file(entry.source or self._store.get_path(entry.key)) as source:
+                is_guarded = entry.source and not self._access.trusts_workflows  # Jobs can read the unverified copy.
+                open_file = open_resolved_file if is_guarded else open_regular_file
+                with open_file(Path(entry.source or self._store.get_path(entry.key))) as source:
                     copy_content(source.fileno(), descriptor, entry, self._store.digests)
             except (FileNotFoundError, DigestMismatchError):
                 if entry.source:

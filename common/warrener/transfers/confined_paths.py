@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.system import O_SEARCH
 from warrener.fs.safe_io import open_directory
 
 _LINK_ERRORS = frozenset({errno.ELOOP, errno.ENOTDIR})
@@ -137,6 +138,10 @@ def _open_child_dir(directory: int, name: str, file: ConfinedPath, depth: int, *
             os.fsync(directory)
     try:
         return open_directory(name, parent_fd=directory)
+    except PermissionError:
+        if depth == len(file.names) - 1:
+            raise
+        return os.open(name, O_SEARCH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=directory)  # It is only passed through.
     except OSError as error:
         _reject_symlink(error, directory, file, depth)
         raise

@@ -260,12 +260,12 @@ def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: i
         needed = f"writing failed after {written_bytes} bytes, and the source's total size is unknown"
     else:
         try:
-            disk_stats = os.statvfs(destination.root)
+            disk_stats = os.statvfs(destination.path.parent)
             free_bytes = disk_stats.f_bavail * disk_stats.f_frsize
             needed = f"{size_bytes} bytes are needed, {free_bytes} are free"
         except OSError:
             needed = f"{size_bytes} bytes are needed"
-    return f"{problem}: {needed}; free up space in {destination.root}, then retry"
+    return f"{problem}: {needed}; free up space in {destination.path.parent}, then retry"
 
 
 def build_no_space_error(source: str, to: str, free_bytes: int, required_bytes: int) -> TaskFailedError:

@@ -16,7 +16,7 @@ from warrener.files.base import MissingContentError, WaitReporter
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import iter_project_files
-from warrener.fs.safe_io import open_regular_file
+from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.worker.executor import AssignedAttempt
@@ -56,7 +56,7 @@ class StoredCheckpoints:
         files, directory = self._files.open(dispatch, report_wait), get_checkpoint_dir(self._files.host.site, dispatch)
 
         def add_digest(entry: Entry) -> Entry:
-            with open_regular_file(Path(entry.source)) as file:
+            with open_resolved_file(Path(entry.source)) as file:
                 return entry._replace(digest=files.local.digests.get_digest(file.fileno()))
 
         def scan() -> Manifest:

@@ -22,11 +22,13 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.json_utils import Json
 from warrener.files.delivery import open_delivery
+from warrener.files.digests import read_chunks
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, Manifest, PathPatterns, overlay
-from warrener.files.run_files import LocalStore, RunFiles
+from warrener.files.run_files import RunFiles
 from warrener.files.uploads import place_files
 from warrener.files.workspace import get_job_dir
+from warrener.fs.safe_io import open_resolved_fd
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer, TaskFiles
 from warrener.messages.turns import HistoryPage
@@ -296,14 +298,17 @@ class DriverProcesses:
             return
         reader = SourceReader(self._files.access, files.local.digests)
 
-        def list_values() -> list[Entry]:
+        def store_values() -> list[Entry]:
             root = directory.parent.resolve() / VALUES_DIR
-            return [*map(reader.add_digest, reader.list_entries(VALUES_DIR, root, root=root))][1:]
+            entries = [*map(reader.add_digest, reader.list_entries(VALUES_DIR, root, root=root))][1:]
+            for key, path in (sources := {e.key: e.source for e in entries if e.kind == "file"}).items():
+                with open_resolved_fd(path) as file:  # The process may have replaced a directory with a link.
+                    files.local.receive(key, read_chunks(file))
+            files.local.sync(sources)
+            return entries
 
-        entries = await run_in_thread(list_values)
-        await LocalStore(files.local).put({e.key: Path(e.source) for e in entries if e.kind == "file"}, lambda _: None)
         stored: dict[str, list[Entry]] = {}
-        for entry in await files.share(entries):
+        for entry in await files.share(await run_in_thread(store_values)):
             stored.setdefault(entry.path.split("/")[1], []).append(entry._replace(mtime_ns=0))
         process.values |= stored
         await run_in_thread(partial(shutil.rmtree, directory, ignore_errors=True))

@@ -25,7 +25,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice, pairwise
+from itertools import islice
 from pathlib import Path
 from typing import Self
 from urllib.parse import unquote
@@ -231,16 +231,9 @@ class FileUrlTransfer(LocalTransfer):
         if self.access.is_forbidden(real):
             self.access.resolve(real)
         # The resolved path is opened without following symlinks, in case one has been created since the check.
-        root = base if base in real.parents else _get_readable_root(real)
+        # A job could also replace the workflow's directory itself.
+        root = base if self.access.trusts_workflows and base in real.parents else Path("/")
         return ConfinedPath(root, real.relative_to(root).parts)
-
-
-def _get_readable_root(path: Path) -> Path:
-    """Return the outermost parent of a path from which all directories on the way to it can be opened."""
-    for directory, parent in pairwise(path.parents):
-        if parent.exists() and not os.access(parent, os.R_OK):
-            return directory
-    return Path("/")
 
 
 def _split_file_url(url: str) -> tuple[str, str]:
