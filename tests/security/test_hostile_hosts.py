@@ -13,11 +13,13 @@ from typing import Any
 import pytest
 
 from warrener.files.base import AbsoluteInputs
+from warrener.files.directory_store import DigestMismatchError
 from warrener.files.manifest import Entry
 from warrener.files.workspace import WorkspacePlan, open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import JobHandle, JobStatusUnknown
-from warrener_plugins.hpc.remote.store import SshJobHost
+from warrener_plugins.hpc.remote.store import SshContentStore, SshJobHost, StoreConnection
+from warrener_plugins.hpc.remote.store_server import CHUNK_BYTES
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_plugins.testing.targets import REF
 
@@ -94,3 +96,17 @@ async def test_malformed_poll_response_yields_status_unknown(text: Any) -> None:
 async def test_malformed_active_worker_record_raises_error(text: Any) -> None:
     with pytest.raises(OSError, match="malformed response"):
         await target(read_active_record=lambda: text).read_active_record("here")
+
+
+@pytest.mark.parametrize("repeats", [1, CHUNK_BYTES])
+async def test_host_never_receives_a_file_that_has_replaced_stored_content(tmp_path: Path, repeats: int) -> None:
+    methods = set[str]()
+
+    async def call(method: str, **_: object) -> int:
+        methods.add(method)
+        return 0
+
+    (path := tmp_path / "credentials").write_bytes(b"secret" * repeats)
+    with pytest.raises(DigestMismatchError):
+        await SshContentStore(StoreConnection(call), "project", "host").put({"0" * 64: path}, lambda _: None)
+    assert methods <= {"begin_upload"}

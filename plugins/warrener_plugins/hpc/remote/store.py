@@ -1,16 +1,19 @@
 """The stores and the jobs' directories on an SSH host, and the stores of other sites.
 
-The host is not trusted. Its responses are validated, and the contents that it sends are verified.
+The host is not trusted. Its responses are validated, and the contents that it sends are verified. So are the
+contents that it is sent, because a job could have replaced their directory with a link to a worker's private files.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from io import BufferedReader
 from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -113,19 +116,20 @@ class SshContentStore:
         for key in large:
             async with self._connection.transfer_locks.setdefault((self._project, key), asyncio.Lock()):
                 with open_regular_file(files[key]) as file:
-                    if not await self._upload(key, file.fileno(), on_progress):
+                    if not await self._upload(key, file, on_progress):
                         raise DigestMismatchError(f"{files[key].name} changed while it was uploaded")
 
-    async def _upload(self, key: str, descriptor: int, on_progress: ProgressReporter) -> bool:
-        stats, report_position = os.fstat(descriptor), _track_position(on_progress)
+    async def _upload(self, key: str, file: BufferedReader, on_progress: ProgressReporter) -> bool:
+        stats, report_position = os.fstat(file.fileno()), _track_position(on_progress)
         for _ in range(_MAX_TRANSFER_ROUNDS):
             if (at := await self._call(_OFFSET, "begin_upload", key=key, size_bytes=stats.st_size)) is None:
                 report_position(stats.st_size)
                 return True
+            await run_in_thread(_verify, key, file)
             is_resumed, previous = at > 0, -1
             while previous < at < stats.st_size:
                 async with self._connection.chunk_semaphore:
-                    data = await run_in_thread(os.pread, descriptor, CHUNK_BYTES, at)
+                    data = await run_in_thread(os.pread, file.fileno(), CHUNK_BYTES, at)
                     previous, at = at, await self._call(_OFFSET, "write_chunk", key=key, at=at, data=data) or 0
                 report_position(at)
             if await self._call(_BOOL, "finish_upload", key=key, mode=stats.st_mode, mtime_ns=stats.st_mtime_ns):
@@ -190,6 +194,12 @@ class SshContentStore:
         return await self._connection.call(result, method, project=self._project, **params)
 
 
+def _verify(key: str, file: BufferedReader) -> None:
+    if not key.startswith(hashlib.file_digest(file, "sha256").hexdigest()):
+        raise DigestMismatchError("a file changed before it was uploaded")
+    file.seek(0)
+
+
 def _read_batches(files: Mapping[str, Path], large: list[str]) -> Iterator[dict[str, bytes]]:
     """Yield the contents of the small files by key, and append the keys of the others to `large`."""
     batch, size_bytes = dict[str, bytes](), 0
@@ -198,6 +208,7 @@ def _read_batches(files: Mapping[str, Path], large: list[str]) -> Iterator[dict[
             if os.fstat(file.fileno()).st_size > CHUNK_BYTES:
                 large.append(key)
                 continue
+            _verify(key, file)
             batch[key] = file.read(CHUNK_BYTES + 1)
         if (size_bytes := size_bytes + len(batch[key])) >= CHUNK_BYTES or len(batch) == _MAX_BATCH_KEYS:
             yield batch
