@@ -39,7 +39,7 @@ threading.Event().wait()
 
 
 def read_block(heading: str, language: str, page: str = "how-to/shared-installation.md") -> str:
-    return re.findall(rf"(?s)# {heading}\n.*?```{language}\n(.*?)```", (DOCS / page).read_text())[0]
+    return str(re.findall(rf"(?s)# {heading}\n.*?```{language}\n(.*?)```", (DOCS / page).read_text())[0])
 
 
 class Department:

@@ -92,7 +92,7 @@ def boot_host(name: str, address: str, *units: str, router: SystemdHost | None =
     with ExitStack() as stack:
         scratch = stack.enter_context(TemporaryDirectory())
         cgroup.mkdir()
-        stack.callback(subprocess.run, ["find", cgroup, "-type", "d", "-delete"], check=True)
+        stack.callback(subprocess.check_call, ["find", cgroup, "-type", "d", "-delete"])
         shared = sorted({str(Path(__file__).parents[3]), sys.prefix, sys.base_prefix} - {"/usr", "/usr/local"})
         command = [
             "sh", "-c", f'echo $$ >{cgroup}/cgroup.procs && exec "$@"', "-", "setpriv", "--pdeathsig=KILL",
