@@ -1747,7 +1747,9 @@ components:
           default: null
         secrets:
           additionalProperties:
+            maxLength: 131072
             type: string
+          maxProperties: 4096
           propertyNames:
             maxLength: 255
           title: Secrets

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -29,6 +29,9 @@ from warrener.scheduling.attempt_progress import MAX_PROGRESS_LINE_LENGTH
 
 DIRECT_DISPATCH_TTL = timedelta(hours=1)
 """How long after it was issued a direct dispatch may start without a claim."""
+MAX_SECRETS_BYTES = 128 * 1024
+"""All encrypted secrets of a project must fit into one dispatch. Each has more than 32 bytes in the database."""
+_EncryptedSecret = Annotated[str, Field(max_length=MAX_SECRETS_BYTES)]
 
 
 class RunSite(MessageModel):
@@ -100,7 +103,7 @@ class Dispatch(AttemptScopedModel):
     """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
     code_address: UploadDownloadLink | None = None
     """The download address for a task with `code`, if the database contains that manifest."""
-    secrets: dict[ShortString, str] = Field(default_factory=dict)
+    secrets: dict[ShortString, _EncryptedSecret] = Field(default_factory=dict, max_length=MAX_SECRETS_BYTES // 32)
     """The project's secrets that the job names, encrypted with its pool's key. An unreadable one is empty."""
     traceparent: str | None = Field(default=None, pattern=r"^00-[0-9a-f]{32}-[0-9a-f]{16}-0[01]$")
     """The W3C trace context of the attempt's span. Only jobs have it, and only if the scheduler exports traces."""

@@ -11,11 +11,9 @@ from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE
 from warrener.core.validation_messages import format_name
 from warrener.db.rows.configuration import SecretRow
 from warrener.events.journal import EventJournal
+from warrener.messages.dispatches import MAX_SECRETS_BYTES
 from warrener.messages.encryption import seal
 from warrener_services.gateway.kinds.base import KindRequest, PreparedSection, handles, parse_definitions
-
-_MAX_PROJECT_BYTES = 128 * 1024
-"""All secrets of a project must fit into one dispatch."""
 
 
 @handles("list", "secret")
@@ -37,7 +35,7 @@ async def prepare_secrets(request: KindRequest, file: Mapping[str, Json]) -> Pre
         old = {row.name for row in secrets.list_all(project)}
         for name, secret in given.items():
             secrets.put(SecretRow(project, name, seal(key, project, name, secret.value), request.by, journal.now))
-        if sum(len(row.name + row.sealed) for row in secrets.list_all(project)) > _MAX_PROJECT_BYTES:
+        if sum(len(row.name + row.sealed) for row in secrets.list_all(project)) > MAX_SECRETS_BYTES:
             raise ConflictError(f"the encrypted secrets of {project} would exceed 128 KiB; delete some of them")
         return [
             ObjectChange(object=f"secret/{name}", outcome="changed" if name in old else "created") for name in given
