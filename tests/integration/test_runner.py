@@ -55,7 +55,6 @@ def test_runner_imports_only_fast_standard_library_modules():
     assert not hasattr(runner, "subprocess")  # It is imported only at the end of a Slurm job that has steps.
     assert imported - {"__future__", "signal", "subprocess"} == {
         "_signal",
-        "fcntl",
         "os",
         "resource",
         "select",

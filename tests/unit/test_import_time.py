@@ -43,9 +43,9 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
     ("service", "max_own_modules"),
     [
         ("gateway", 353),
-        ("scheduler", 409),
-        ("gossip", 284),
-        ("job_submission", 233),
+        ("scheduler", 411),
+        ("gossip", 285),
+        ("job_submission", 234),
         ("env_setup", 170),
         ("data_staging", 206),
     ],

@@ -67,7 +67,7 @@ def test_output_is_read_from_output_file(tmp_path):
         (
             JobFinished(-15, 1.0, stop_reason="lease"),
             FailureCause.LOST,
-            "the job was stopped because its lease expired",
+            "the job was killed because its lease expired",
         ),
         (JobFinished(-15, 1.0, stop_reason="cancelled"), FailureCause.CANCELLED, "stopped: cancelled"),
         (JobFinished(127, 0.0, error="the command x cannot be started"), FailureCause.ERROR, "the command x cannot"),

@@ -44,6 +44,7 @@ ALLOWED = {
     # These read the worker's own installed modules, and a descriptor from the store.
     "functions.py": {"_read_sdk", "_read_references"},
     "drivers.py": {"create_pipes"},  # This opens pipes that it has just created, before their job starts.
+    "sandbox_runner.py": {"main"},  # This opens an inherited pipe.
     "url_inputs.py": {"_download"},  # This opens a URL.
     "host_checks.py": {"_supports_hard_links"},  # This opens only files that it has created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
