@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import psutil
 import pytest
 import pytest_asyncio
 
@@ -87,6 +88,10 @@ def find_sleep_processes(mark: str) -> list[int]:
     return found
 
 
+def _is_suspended(pids: list[int]) -> bool:
+    return {psutil.Process(pid).status() for pid in pids} == {psutil.STATUS_STOPPED}
+
+
 def wait_for_log(testbed: MultiProcessInstallation, name: str, description: str, since: int = 0) -> None:
     """Block until the service's log contains the given text."""
     fleet = testbed.fleet
@@ -155,7 +160,7 @@ async def test_on_lost_decides_what_happens_to_tasks_of_killed_worker(
         # The first attempt was lost with its worker. Until the worker's death is detected, another attempt may be
         # dispatched to it and time out.
         assert {attempt.cause for attempt in again.attempts} == {"lost"}
-        assert not find_sleep_processes(mark), "its runner ended it before it was requeued"
+        assert _is_suspended(find_sleep_processes(mark)), "its runner suspended it before it was requeued"
         held = await wait_for_state(client, run.id, "held", "unreachable")
         assert "held" in (held.message or "")
         go.touch()
@@ -204,7 +209,7 @@ async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
     frozen = testbed.fleet.pid("job_submission")
     os.kill(frozen, signal.SIGSTOP)
     try:
-        await until(_sleeping(mark), lambda left: not left, within_s=30)
+        await until(_sleeping(mark), _is_suspended, within_s=30)
         await asyncio.to_thread(testbed.fleet.start, "job_submission@2")
         done = await wait_for_state(client, run.id, "job", "succeeded")
     finally:
@@ -216,6 +221,7 @@ async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
     await until(
         client.list_workers, lambda found: all(item.state == "up" for item in found if item.name == "job-submission")
     )
+    await until(_sleeping(mark), lambda left: not left)
     later = await client.get_task(run.id, "job")
     assert (later.state, later.attempt, later.output) == (done.state, done.attempt, done.output)
     assert tries.read_text().split() == ["1", str(done.attempt)]

@@ -267,7 +267,10 @@ async def prepare(site: TwoProjects, case: Case) -> PreparedRequest:
     for name in re.findall(r"\$(\w+)", text):
         value = await getattr(site, name)() if name.startswith("new_") else site.names[name]
         text = text.replace(f'"${name}"', json.dumps(value)).replace(f"${name}", str(value))
-    return PreparedRequest(*json.loads(text))
+    request = PreparedRequest(*json.loads(text))
+    if case.request in (f"POST ~/{path}/resume" for path in PAUSED_BY_ADMINS):
+        await send(site, request._replace(path=request.path.replace("/resume", "/pause")), site.tokens["admin"])
+    return request
 
 
 async def send(
