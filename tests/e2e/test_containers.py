@@ -408,7 +408,9 @@ async def test_two_projects_share_a_pool_of_a_fleet(make_user, busybox, tmp_path
             fleet.rabbitmq.url, "pool.shared.1", **get_pool_permissions("shared")._asdict()
         )
         for name in projects:
-            host.run("sh", "-c", f"umask 77; mkdir -p keys s/projects/{name}; printf {name}-key >s/projects/{name}/db")
+            set_secret = f"{account.python} -m warrener admin set secret/db --project {name}"
+            log_in(token).run("sh", "-c", f"printf {name}-key | {set_secret}")
+        host.run("sh", "-c", "umask 77; mkdir keys s; printf worker-key >s/db")
         shutil.copyfile(fleet.state / "keys/dispatch.pub", host.home / "keys/dispatch.pub")
         env = host.env | {"WARRENER_BROKER": broker, "WARRENER_GATEWAY": gateway, "WARRENER_SECRETS": f"{host.home}/s"}
         env |= {"WARRENER_STATE": f"{host.home}/state", "WARRENER_KEYS": f"{host.home}/keys"}
@@ -419,7 +421,7 @@ async def test_two_projects_share_a_pool_of_a_fleet(make_user, busybox, tmp_path
             try:
                 for name, user in users.items():
                     (code := user.home / "code").mkdir()
-                    (code / "look.sh").write_text(f"echo $DB; cat {host.home}/s/projects/*/db || echo hidden")
+                    (code / "look.sh").write_text(f"echo $DB; cat {host.home}/s/db || echo hidden")
                     user.run_workflow("--dir", "code", tasks={"look": task | {"container": busybox, "cache": True}})
                     user.warrener("runs", "download", "last", "seen")
                     assert user.run("cat", "seen") == f"{name}-key hidden"
