@@ -68,9 +68,9 @@ async def create_backup(
         copied = await back_up_store(settings.store_url, temp_dir)
         _copy_keys(settings.keys_dir, temp_dir / "keys")
         copy_archive(settings.archive_dir, temp_dir / "archive")
-        elsewhere = [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
+        excluded = [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
         manifest = {
-            "not_included": copy_server(temp_dir / SERVER_DIR) if copy_server else elsewhere,
+            "not_included": copy_server(temp_dir / SERVER_DIR) if copy_server else excluded,
             "format": _FORMAT_VERSION,
             "warrener": version("warrener"),
             "at": datetime.now(UTC).isoformat(timespec="seconds"),
