@@ -12,7 +12,7 @@
 # each needs a stable name and its own state volume.
 
 x-service: &service
-  image: warrener-stack:0.1.0
+  image: warrener-stack:0.2.0
   pull_policy: never # `init` builds it.
   restart: unless-stopped
   stop_grace_period: 30s # Must be longer than WARRENER_STOP_TIMEOUT.

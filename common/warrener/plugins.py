@@ -10,9 +10,10 @@ from __future__ import annotations
 import gc
 from dataclasses import dataclass, field
 from functools import cache
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import InvalidRequestError, InvalidSettingsError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,6 +24,12 @@ T = TypeVar("T")
 
 class PluginError(InvalidRequestError):
     """A plug-in is not installed, cannot be imported, or does not implement its interface."""
+
+
+def require_extra(extra: str, feature: str, *modules: str) -> None:
+    """Raise `InvalidSettingsError` unless the top-level modules that a feature needs from an extra are installed."""
+    if not all(map(find_spec, modules)):
+        raise InvalidSettingsError(f"{feature} needs the extra `{extra}`; run: pip install 'warrener[{extra}]'")
 
 
 @cache

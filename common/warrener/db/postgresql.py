@@ -22,6 +22,7 @@ from warrener.db.change_writer import WRITE_WAL_RECORD, write_to_postgresql
 from warrener.db.changes import ChangeSet
 from warrener.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
 from warrener.fs.threads import await_uninterruptibly
+from warrener.plugins import require_extra
 
 if TYPE_CHECKING:
     from warrener.db.failover import PrimaryConnection
@@ -63,7 +64,8 @@ class PostgresqlDriver:
     """A `DatabaseDriver` for PostgreSQL, with a separate connection pool for `apply`. It takes one URL per host."""
 
     def __init__(self, servers: Sequence[URL], *, connections: int = 4) -> None:
-        from warrener.db.failover import PrimaryConnector, format_address  # SQLite does not need asyncpg.
+        require_extra("postgresql", "PostgreSQL", "asyncpg", "greenlet")
+        from warrener.db.failover import PrimaryConnector, format_address
 
         first = servers[0]
         login = URL.create(first.drivername, first.username, first.password).render_as_string(hide_password=True)

@@ -8,7 +8,6 @@ import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,6 +18,7 @@ from warrener.core.ids import AttemptRef, WorkerName
 from warrener.files.base import JobHost, WaitReporter
 from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
+from warrener.plugins import require_extra
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.provider import ResolvedImage, TargetProvider
@@ -42,8 +42,7 @@ class KubernetesTargetProvider(TargetProvider):
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         super().__init__(settings, worker)
-        if find_spec("lightkube") is None:
-            raise InvalidSettingsError("the target kubernetes needs an extra; run `pip install 'warrener[kubernetes]'`")
+        require_extra("kubernetes", "the target kubernetes", "lightkube")
         address = settings.target_address
         self._namespace = address.directory.removeprefix("/")
         if address.port or not re.fullmatch("[a-z0-9-]{0,63}", self._namespace):

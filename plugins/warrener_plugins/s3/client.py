@@ -30,12 +30,12 @@ from urllib.parse import unquote
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import (
     FailureCause,
-    InvalidSettingsError,
     StorageUnavailableError,
     TaskFailedError,
     explain_connection_error,
 )
 from warrener.fs.threads import run_in_thread
+from warrener.plugins import require_extra
 
 if TYPE_CHECKING:
     from obstore.store import S3Credential
@@ -272,8 +272,7 @@ class S3Client(AsyncCloseable):
         retry_delays_s: Sequence[float] = RETRY_DELAYS_S,
         resume_delays_s: Sequence[float] = RESUME_DELAYS_S,
     ) -> None:
-        if not (find_spec("obstore") and (access or find_spec("botocore"))):
-            raise InvalidSettingsError("S3 needs additional packages; run `pip install 'warrener[s3]'`")
+        require_extra("s3", "S3", "obstore", *([] if access else ["botocore"]))
         self._access, self._retry_delays_s, self._resume_delays_s = access, retry_delays_s, resume_delays_s
         self._connections: dict[str, _BucketConnection] = {}
         self._lock = asyncio.Lock()

@@ -35,7 +35,7 @@ _SERVICE_PROGRAMS = ("serf", "setpriv", "tini")
 _LIBRARY = f"/usr/local/lib/python{sysconfig.get_python_version()}"
 _PACKAGES = f"{_LIBRARY}/site-packages"
 _UNUSED_DIRS = {"site-packages", "dist-packages", "test", "idlelib", "tkinter", "lib2to3", "ensurepip"}
-_UNUSED_PACKAGES = {"uv", "py-rattler"}
+_UNUSED_PACKAGES = {"uv"}
 _LAUNCHER = b"#!/usr/local/bin/python3\nfrom warrener_services.cli.__main__ import main\nraise SystemExit(main())\n"
 _CONFIG = {
     "Env": ["PATH=/opt/warrener/bin:/usr/local/bin:/usr/bin:/bin", "HOME=/tmp", "WARRENER_STATE=/var/lib/warrener"],
@@ -104,7 +104,7 @@ def _build_python_layer() -> bytes:
 
 
 def _list_dependencies() -> list[Distribution]:
-    found, pending = {}, [Requirement("warrener[kubernetes,s3]")]
+    found, pending = {}, [Requirement("warrener[kubernetes,postgresql,s3]")]
     for wanted in pending:
         package = distribution(wanted.name)
         found[package.name] = package

@@ -31,6 +31,7 @@ from warrener.db import migrations
 from warrener.db.rows.pools import PoolRow
 from warrener.db.store import open_store
 from warrener.messages.signing import create_keys
+from warrener.plugins import require_extra
 from warrener_services.cli.broker_users import build_installation_definitions
 from warrener_services.cli.formatting.terminal import print_stderr
 from warrener_services.cli.input_parsing import read_mapping
@@ -207,6 +208,7 @@ def update_server(
     update: HostUpdate, installation: Installation, apply_objects: Callable[[], None] = lambda: None
 ) -> None:
     """Bring the server up to date. `apply_objects` is called when the gateway runs, before any pool is changed."""
+    require_extra("postgresql", "a shared installation", "asyncpg")  # Check this before changing anything.
     broker, services, files = layout.build_server_units(installation)
     if not update.is_dry_run:
         layout.CONFIG_DIR.mkdir(exist_ok=True)

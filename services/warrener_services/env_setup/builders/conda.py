@@ -23,6 +23,7 @@ from warrener.environments.base import (
 )
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.environments.store import get_or_build
+from warrener.plugins import require_extra
 from warrener_services.env_setup.builders.pip import PipBuilder, hash_local_packages, list_python_packages
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class CondaBuilder(EnvironmentBuilder):
 
     @classmethod
     def from_settings(cls, settings: SiteSettings) -> Self:
+        require_extra("conda", "building a conda environment", "rattler")
         return cls(PipBuilder.from_settings(settings))
 
     @classmethod

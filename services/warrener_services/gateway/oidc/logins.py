@@ -25,6 +25,7 @@ from warrener.core.users import MAX_TOKENS_PER_USER, hash_token, is_user_name
 from warrener.db.base import Transaction
 from warrener.db.rows.sessions import LoginCodeRow
 from warrener.db.rows.users import UserRow
+from warrener.plugins import require_extra
 from warrener_services.gateway.audit import set_audit_user
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.oidc.models import LOGIN_TIMEOUT, Identity, LoginRejectedError, PendingLogin
@@ -41,12 +42,9 @@ class SingleSignOn:
     def __init__(self, gateway: GatewayContext, settings: GatewaySettings) -> None:
         """Check the settings, without contacting the provider. Raise `InvalidSettingsError` if they cannot work."""
         _check_settings(settings)
-        try:
-            from warrener_services.gateway.oidc.provider import OidcProvider
-        except ImportError as error:
-            raise InvalidSettingsError(
-                f"WARRENER_OIDC_ISSUER: single sign-on is not installed ({error}); run: pip install 'warrener[oidc]'"
-            ) from None
+        require_extra("oidc", "WARRENER_OIDC_ISSUER: single sign-on", "authlib", "joserfc")
+        from warrener_services.gateway.oidc.provider import OidcProvider
+
         self.provider = OidcProvider(settings)
         self._gateway, self.lifetime = gateway, settings.oidc_login_lifetime
         self._logged_failures: TTLCache[str, None] = TTLCache(_MAX_LOGGED_FAILURES_PER_MINUTE, ttl=60)
