@@ -14,6 +14,7 @@ class LogChunkRow:
     """A chunk of an attempt's output on one stream, beginning at the character offset `start`.
 
     `at` is the offset in both streams combined, in the order in which they were read. A worker may omit it.
+    `received_at` is when the scheduler stored the chunk, which orders the log of a whole run.
     """
 
     run: RunId
@@ -23,6 +24,7 @@ class LogChunkRow:
     start: int
     text: str
     at: int | None = None
+    received_at: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -462,5 +462,5 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
                 if max(start, at) > MAX_INT32:
                     continue
             tick.attempts.save_log_chunk(
-                LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, start, chunk.text, at)
+                LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, start, chunk.text, at, tick.now)
             )
