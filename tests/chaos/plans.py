@@ -1,4 +1,4 @@
-"""The plans of the chaos campaigns. Each one corresponds to a row of the table in docs/explanation/reliability.md."""
+"""The plans of the chaos campaigns. docs/explanation/reliability.md has the main results."""
 
 from __future__ import annotations
 

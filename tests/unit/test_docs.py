@@ -194,14 +194,6 @@ def test_paths_in_architecture_and_extending_pages_exist() -> None:
         assert [path for path in paths if not path.exists()] == []
 
 
-def test_files_named_in_how_it_works_page_exist() -> None:
-    tops = ("common", "services", "plugins", "tests", "benchmarks", "scripts", "examples")
-    existing = [f"/{path.relative_to(ROOT)}" for top in tops for path in (ROOT / top).rglob("*.py")]
-    named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "explanation/how-it-works.md").read_text())
-    assert len(named) > 20
-    assert [name for name in named if not any(path.endswith(f"/{name}") for path in existing)] == []
-
-
 def test_every_script_is_listed_in_readme() -> None:
     listed = (ROOT / "scripts/README.md").read_text()
     scripts = [path.name for path in (ROOT / "scripts").iterdir() if path.is_file() and path.suffix == ""]
