@@ -13,8 +13,8 @@ from typing import Any, Final
 from tests.support.servers.sshd import SshServer
 from tests.support.transfers import deliver_file, fetch_file, open_transfers
 from warrener.core.ids import RunId
+from warrener.files.transfers.base import DirectoryCapableTransfer
 from warrener.fs.site_layout import SiteLayout
-from warrener.transfers.base import DirectoryCapableTransfer
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 

@@ -17,7 +17,7 @@ from tests.support.servers.installation import SERVICES, LocalInstallation
 from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
-from warrener.client.ui_links import is_private_terminal
+from warrener.local.ui_links import is_private_terminal
 
 
 def main() -> int:

@@ -28,7 +28,7 @@ def get_layers(container: str) -> list[list[str]]:
 
 def render_diagram() -> str:
     """Return one diagram of the plug-ins, the services, the scheduler's layers, and the library's layers."""
-    services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__main__.py").exists())
+    services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__init__.py").exists())
     plugins = sorted(path.parent.name for path in PLUGINS.glob("*/__init__.py") if path.parent.name != "testing")
     lines = ["```mermaid", "flowchart TD"]
     lines.append(f'    plugins["plug-ins: {" · ".join(plugins)}"]')

@@ -17,6 +17,7 @@ _MODULES = {
     "Each worker": "warrener.worker.metrics",
     "Each gateway": "warrener_services.gateway.metrics",
     "Each gossip service": "warrener_services.gossip.metrics",
+    "Alerts, in each gossip service": "warrener_services.alerts.metrics",
     "Each autoscaler": "warrener_plugins.autoscaler.metrics",
 }
 _RULES = DOCS.parent / "deploy/monitoring/alerts.yml"

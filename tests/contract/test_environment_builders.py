@@ -13,13 +13,13 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.task_kinds import TaskKind
-from warrener.environments.base import (
+from warrener.messages.dispatches import Dispatch
+from warrener.targets.environments.base import (
     EnvironmentBuilder,
     EnvironmentBuildPlan,
     EnvironmentRequest,
 )
-from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
-from warrener.messages.dispatches import Dispatch
+from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site

@@ -14,8 +14,8 @@ from tests.support.ssh import get_noisy_sshd, get_shared_sshd
 from tests.support.transfers import fetch_file
 from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.files.transfers.base import TRANSFERS, DirectoryCapableTransfer, Transfer, WritableTransfer
 from warrener.fs.site_layout import SiteLayout
-from warrener.transfers.base import TRANSFERS, DirectoryCapableTransfer, Transfer, WritableTransfer
 from warrener_plugins.testing.transfers import (
     DATA,
     DIGEST,

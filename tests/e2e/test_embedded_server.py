@@ -20,9 +20,9 @@ import pytest
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
-from warrener.client.embedded import connect, start_early
 from warrener.client.state_directory import connect_to_server, hold_start_lock, read_record
 from warrener.core.errors import InvalidSettingsError
+from warrener.local.embedded import connect, start_early
 
 IDLE = "WARRENER_IDLE_TIMEOUT"
 BLOCKING = """\
@@ -94,7 +94,7 @@ def test_killed_client_leaves_no_process_and_its_run_waits_for_variables(
     project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script = (
-        "from warrener.client.embedded import connect\n"
+        "from warrener.local.embedded import connect\n"
         "with connect(None) as connection: connection.client.submit('blocking.yaml').wait()"
     )
     monkeypatch.setenv("WARRENER_SLOTS", "1")  # The waiting run must leave it to the other one.

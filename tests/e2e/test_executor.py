@@ -87,9 +87,7 @@ def test_ctrl_c_stops_the_jobs(code: str) -> None:
 
 
 def test_run_of_a_killed_program_ends() -> None:
-    code = (
-        "import warrener.client.executor_runs as runs; runs.LEASE_S = 5\nExecutor(name='killed').submit(int).result()"
-    )
+    code = "import warrener.local.executor_runs as runs; runs.LEASE_S = 5\nExecutor(name='killed').submit(int).result()"
     assert run_script(f"{HOLD}{code}; os.kill(os.getpid(), 9)")[0] == -9
     with Client() as client:
         assert client.get_run(client.list_runs(workflow="killed").runs[0].id).wait(100).state == "failed"

@@ -16,12 +16,12 @@ import pytest
 
 from tests.support.terminal import Terminal
 from warrener.client.endpoints import return_values
-from warrener.client.results import load_run_result
 from warrener.client.sync_client import Client, Run
-from warrener.client.uploads import read_directory
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.fs.site_layout import SiteLayout
+from warrener.local.results import load_run_result
+from warrener.packaging.uploads import read_directory
 
 SOURCE = """\
 from dataclasses import dataclass

@@ -22,7 +22,7 @@ KILLED_TEST = """
 import json, os, pathlib, sys
 from tests.support.isolation import isolate_process
 isolate_process()
-from warrener.client.embedded import connect
+from warrener.local.embedded import connect
 os.environ["WARRENER_STATE"] = sys.argv[1]
 with connect(None, keep_running=True) as connection:
     connection.client.submit({"workflow": "w", "tasks": {"a": {"argv": ["sleep", "600"]}}})

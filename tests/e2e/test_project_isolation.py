@@ -25,10 +25,10 @@ from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until_sync
 from tests.support.web_server import FakeResponse, WebServer
 from warrener import Client
-from warrener.client.uploads import read_directory
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.db.store import open_store
+from warrener.packaging.uploads import read_directory
 
 PROJECTS = ("ocean", "land")
 CANARY = f"canary{token_hex(8)}"

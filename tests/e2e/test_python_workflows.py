@@ -20,7 +20,7 @@ from python_examples import Mode, Site, Window
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client, TaskFailedError
-from warrener.client.results import load_run_result
+from warrener.local.results import load_run_result
 
 DOC_EXAMPLES = re.findall(
     r"^```python\n(.*?)^```$",

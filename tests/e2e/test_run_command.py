@@ -19,14 +19,14 @@ import pytest
 
 from tests.support.terminal import WARRENER, Terminal
 from tests.support.waiting import wait_until_sync
-from warrener.client.resuming import RunStarter, StartedRun
-from warrener.client.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
-from warrener.client.run_summary import summarize_run
-from warrener.client.runner import preview_run, run_to_end
 from warrener.client.state_directory import read_record
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
 from warrener.core.errors import TaskFailedError
+from warrener.local.resuming import RunStarter, StartedRun
+from warrener.local.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
+from warrener.local.run_summary import summarize_run
+from warrener.local.runner import preview_run, run_to_end
 
 GATED = """\
 workflow: gated

@@ -29,13 +29,13 @@ from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.db.store import SqlStore, open_store
 from warrener.membership.base import GossipMember, MemberStatus
+from warrener.membership.membership_events import MembershipEvent, MembershipEventType
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
-from warrener_services.gossip.alerting.processor import AlertProcessor
-from warrener_services.gossip.alerting.routing import load_alert_router
-from warrener_services.gossip.alerting.smtp import SmtpSender
-from warrener_services.gossip.membership_events import MembershipEvent, MembershipEventType
+from warrener_services.alerts.channels import NotificationChannels, WebhookSender
+from warrener_services.alerts.processor import AlertProcessor
+from warrener_services.alerts.routing import load_alert_router
+from warrener_services.alerts.smtp import SmtpSender
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS"),
@@ -369,7 +369,7 @@ class FlakyStore(SqlStore):
 async def test_database_outage_and_recovery_are_emailed_without_database(
     testbed: AlertingTestbed, server: MailServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.health_alerts.MIN_OUTAGE_DURATION", timedelta(seconds=1))
+    monkeypatch.setattr("warrener_services.alerts.health_alerts.MIN_OUTAGE_DURATION", timedelta(seconds=1))
     store = testbed.store()
     store.__class__ = FlakyStore
     processor = testbed.make_processor(store=store)

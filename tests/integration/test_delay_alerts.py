@@ -24,7 +24,7 @@ from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
-from warrener_services.gossip.alerting.delay_alerts import DelayAlertThresholds, RunDelayMonitor
+from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 _rng = Random(1)
@@ -118,7 +118,7 @@ async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) ->
 async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
     store: SqlStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.delay_alerts._PAGE_SIZE", 2)
+    monkeypatch.setattr("warrener_services.alerts.delay_alerts._PAGE_SIZE", 2)
     runs = [await add(store, 1) for _ in range(5)]
     monitor = make_monitor(store)
 

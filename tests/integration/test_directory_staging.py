@@ -24,11 +24,11 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
+from warrener.files.transfers.base import TransferSourceFile
+from warrener.files.transfers.confined_paths import confine_path
+from warrener.files.transfers.receiver import IncomingFile
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.transfers.base import TransferSourceFile
-from warrener.transfers.confined_paths import confine_path
-from warrener.transfers.receiver import IncomingFile
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.sftp.files import ResumableSftpFile

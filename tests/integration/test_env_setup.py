@@ -13,10 +13,10 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
-from warrener.environments.base import EnvironmentRequest
-from warrener.environments.store import BuiltEnvironment, get_or_build
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.targets.environments.base import EnvironmentRequest
+from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider

@@ -17,7 +17,7 @@ import pytest
 from tests.support.waiting import wait_until_sync
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.system import ProcessStatus
-from warrener.environments.store import BuiltEnvironment, get_or_build
+from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
 from warrener_plugins.testing.environment_builders import open_local_host
 from warrener_services.env_setup.builders.pip import InstallerChoice, PipBuilder

@@ -17,9 +17,9 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.task_kinds import TaskKind
+from warrener.files.transfers.base import TransferSourceFile
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.transfers.base import TransferSourceFile
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 

@@ -21,6 +21,12 @@ from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.errors import MembershipUnavailableError
 from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
 from warrener.membership.factory import open_membership
+from warrener.membership.membership_events import (
+    MembershipEvent,
+    MembershipEventType,
+    MembershipSnapshot,
+    apply_membership_change,
+)
 from warrener.membership.serf.membership import SerfMembership
 from warrener.membership.serf.rpc.client import SerfClient, SerfEventStream
 from warrener.membership.serf.rpc.models import (
@@ -42,12 +48,6 @@ from warrener.membership.serf.rpc.protocol import (
 from warrener.messages.base import decode, encode
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener_services.gossip.membership_events import (
-    MembershipEvent,
-    MembershipEventType,
-    MembershipSnapshot,
-    apply_membership_change,
-)
 from warrener_services.gossip.membership_publisher import MembershipPublisher
 
 pytestmark = pytest.mark.serf

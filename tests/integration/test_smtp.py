@@ -16,11 +16,11 @@ import pytest
 from tests.support.mail_server import PASSWORD, USER, CertificateAuthority, run_mail_server
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
+from warrener_services.alerts import smtp as mailing
+from warrener_services.alerts.channels import SIGNATURE_HEADER, WebhookSender
+from warrener_services.alerts.routing import get_webhook_name
+from warrener_services.alerts.smtp import SmtpSender
 from warrener_services.cli.doctor import gateway_and_mail as doctor
-from warrener_services.gossip.alerting import smtp as mailing
-from warrener_services.gossip.alerting.channels import SIGNATURE_HEADER, WebhookSender
-from warrener_services.gossip.alerting.routing import get_webhook_name
-from warrener_services.gossip.alerting.smtp import SmtpSender
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS"),
@@ -122,7 +122,7 @@ async def test_rejection_is_not_permanent_while_another_server_is_unreachable(au
 async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
     authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.smtp._STEP_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("warrener_services.alerts.smtp._STEP_TIMEOUT_S", 1.0)
     got, ended = asyncio.Event(), asyncio.Event()
 
     async def serve_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -150,7 +150,7 @@ async def test_timeout_after_data_is_unclear_and_not_sent_to_next_server(
 async def test_email_counts_as_sent_if_quit_is_not_answered(
     authority: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.smtp._SEND_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("warrener_services.alerts.smtp._SEND_TIMEOUT_S", 1.0)
     ended = asyncio.Event()
 
     async def serve_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

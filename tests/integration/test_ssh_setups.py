@@ -22,8 +22,8 @@ from tests.support.ssh_site import PASSWORD, SshSite, write_script
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError, UnavailableError
+from warrener.files.transfers.registry import TransferRegistry
 from warrener.ssh.connections import LoginRequiredError, SshConnectionPool
-from warrener.transfers.registry import TransferRegistry
 from warrener.worker.targets import create_provider
 from warrener_services.cli.doctor.targets import check_target
 from warrener_services.cli.host_keys import verify_and_pin_host_key

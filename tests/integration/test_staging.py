@@ -26,13 +26,13 @@ from warrener.core.json_utils import Json
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import TaskKind
 from warrener.files.base import MissingContentError
+from warrener.files.transfers.base import SensorFileStatus
+from warrener.files.transfers.confined_paths import open_source
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import Layer
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.transfers.base import SensorFileStatus
-from warrener.transfers.confined_paths import open_source
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.file import FileUrlTransfer

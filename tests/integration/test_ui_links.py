@@ -14,8 +14,8 @@ from tests.support.gateway import make_settings, run_gateway
 from tests.support.servers.oidc import GlewlwydServer
 from tests.support.web_server import FakeResponse, WebServer
 from warrener import Client
-from warrener.client.ui_links import describe_run_page
 from warrener.config.settings import Settings
+from warrener.local.ui_links import describe_run_page
 from warrener_services.cli.doctor.gateway_and_mail import check_public_url
 from warrener_services.cli.launch import up
 

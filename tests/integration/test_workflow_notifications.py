@@ -31,11 +31,11 @@ from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.run_commands import OPERATOR_CANCEL_DETAIL, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.ordering import NEVER
+from warrener_services.alerts.channels import NotificationChannels, WebhookSender
+from warrener_services.alerts.processor import AlertProcessor
+from warrener_services.alerts.routing import load_alert_router
+from warrener_services.alerts.smtp import SmtpSender
 from warrener_services.gateway import notify_checks
-from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
-from warrener_services.gossip.alerting.processor import AlertProcessor
-from warrener_services.gossip.alerting.routing import load_alert_router
-from warrener_services.gossip.alerting.smtp import SmtpSender
 
 ADA, EVE = "ada@example.org", "eve@example.org"
 SHARED = {"listen": "http://127.0.0.1:8000"}

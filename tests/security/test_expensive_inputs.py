@@ -12,7 +12,7 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, run_sync
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError, TaskFailedError
-from warrener.transfers.http import RestrictedHttpClient
+from warrener.files.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.events import ingestion
 
 DAYS = f"{['2026-01-01'] * 100} | {'date | ' * 7}length > 0"

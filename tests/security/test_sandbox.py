@@ -17,11 +17,11 @@ from tests.support.job_executor_harness import JobExecutorHarness, create_image_
 from tests.support.terminal import wait_until_ready
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.environments.lifecycle import get_sandbox_marker
 from warrener.files.delivery import open_delivery
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import EMPTY_DIGEST, Entry
 from warrener.files.workspace import open_store
+from warrener.targets.environments.lifecycle import get_sandbox_marker
 from warrener.targets.sandbox import Sandbox
 
 pytestmark = pytest.mark.sandbox

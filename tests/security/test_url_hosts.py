@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.transfers.address_checks import resolve_allowed_addresses
-from warrener.transfers.http import parse_url
+from warrener.files.transfers.address_checks import resolve_allowed_addresses
+from warrener.files.transfers.http import parse_url
 
 NO_HOSTS = (
     f"http://{'a' * 64}/", "http://xn--/", "http://a..b/", "http://.a/",

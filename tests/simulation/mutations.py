@@ -9,9 +9,9 @@ from typing import Any
 
 from tests.simulation.broker import SimSubscription
 from tests.simulation.loop import CURRENT_PROCESS
+from warrener.cache.cache_keys import CacheKey
 from warrener.core.errors import StoreUnavailableError
 from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
-from warrener.events.cache_keys import CacheKey
 from warrener.events.journal import EventJournal
 from warrener.messages.reports import ReportBatch
 from warrener.scheduling.run_throttle import RunThrottle

@@ -13,14 +13,14 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.task_kinds import TaskKind
-from warrener.environments.images import get_engine_marker
-from warrener.environments.lifecycle import get_project_marker
 from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
 from warrener.files.workspace import get_job_dir
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
+from warrener.targets.environments.images import get_engine_marker
+from warrener.targets.environments.lifecycle import get_project_marker
 from warrener.targets.local import LocalTarget
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor

@@ -12,7 +12,7 @@ import msgpack
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
 from warrener.membership.base import GossipMember, MembershipChange
-from warrener_services.gossip.membership_events import MembershipSnapshot, is_alive
+from warrener.membership.membership_events import MembershipSnapshot, is_alive
 
 MAX_TAGS_BYTES = 512
 """Serf's limit on the encoded size of a member's tags."""

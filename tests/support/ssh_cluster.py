@@ -16,9 +16,9 @@ from tests.support.ssh import make_ssh_settings
 from warrener.config.settings import Settings
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
+from warrener.files.transfers.registry import TransferRegistry
 from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import Layer
-from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider

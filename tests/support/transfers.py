@@ -6,9 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from warrener.config.settings import SiteSettings
+from warrener.files.transfers.base import Transfer, TransferredFile, WritableTransfer
+from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.site_layout import SiteLayout
-from warrener.transfers.base import Transfer, TransferredFile, WritableTransfer
-from warrener.transfers.registry import TransferRegistry
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 

@@ -43,8 +43,8 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
     ("service", "max_own_modules"),
     [
         ("gateway", 353),
-        ("scheduler", 411),
-        ("gossip", 285),
+        ("scheduler", 412),
+        ("gossip", 286),
         ("job_submission", 234),
         ("env_setup", 170),
         ("data_staging", 206),

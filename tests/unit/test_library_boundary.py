@@ -12,9 +12,9 @@ EXCEPTIONS = {
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
     "warrener.sdk.driver_process": "The entry point of function jobs imports it by name.",
     "warrener.sdk.global_changes": "It runs in the process of a workflow function.",
-    "warrener.client.direct_calls": "A direct call of a workflow imports it by name.",
-    "warrener.client.executor_runs": "`warrener.Executor` imports it by name.",
-    "warrener.client.driven_runs": "`warrener.Executor` uses it too, through a module that it imports by name.",
+    "warrener.local.direct_calls": "A direct call of a workflow imports it by name.",
+    "warrener.local.executor_runs": "`warrener.Executor` imports it by name.",
+    "warrener.local.driven_runs": "`warrener.Executor` uses it too, through a module that it imports by name.",
     "warrener.db.migrations.env": "Alembic loads it.",
     "warrener.db.backup": "Only the `db` package knows the database products.",
     "warrener.db.inspection": "Only the `db` package knows the database products.",
@@ -43,7 +43,7 @@ def find_users(graph: grimp.ImportGraph, module: str) -> set[str]:
 
 def test_every_library_module_is_shared_or_public() -> None:
     graph = grimp.build_graph("warrener", "warrener_services", "warrener_plugins", cache_dir=None)
-    graph.add_import(importer="warrener.sdk.decorators", imported="warrener.client.python_runs")  # imported by name
+    graph.add_import(importer="warrener.sdk.decorators", imported="warrener.local.python_runs")  # imported by name
     modules = [module for module in graph.find_descendants("warrener") if not graph.find_children(module)]
     users = {module: find_users(graph, module) for module in modules}
     unshared = {module for module in modules if len(users[module]) < 2 and "warrener" not in users[module]}

@@ -7,18 +7,9 @@
     transport.py                HTTP over connections that are kept open
     async_connection.py         the same two for asyncio
     workflow_files.py           loads a workflow from a YAML or Python file
-    embedded.py                 `connect`, which starts an embedded server if there is no other
     fingerprint.py              tells whether a running server suits a command
     local_server.py             a client's session with a server on this host
     state_directory.py          finds and locks a project's state directory
-    runner.py                   runs a workflow to its end, as `warrener run` does
-    resuming.py                 decides whether to resume a run, and stops abandoned runs
-    run_progress.py             follows a run, with its tasks' output and their reasons for waiting
-    run_summary.py              what a finished run did, and what failed first
-    ui_links.py                 the links to the web UI that commands print
-    python_files.py             imports a Python file and finds its workflows
-    python_runs.py              `my_workflow.run()`
-    python_definitions.py       turns a decorated workflow function into a definition
     gateway_address.py          finds the gateway's address
     requests.py                 validates and serializes the arguments of requests
     responses.py                parses responses, and decides when to retry

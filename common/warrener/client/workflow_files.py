@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from warrener.client.uploads import Upload
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import ValidationProblem, format_problems
+from warrener.packaging.uploads import Upload
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.workflows.loader import load_workflow, set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -124,7 +124,7 @@ def split_workflow_name(file: Path | str) -> tuple[Path, str | None]:
         and all(map(str.isidentifier, path.split(".")))
         and not (path.endswith((PYTHON_SUFFIX, ".yaml", ".yml")) or Path(path).is_file())
     ):
-        from warrener.client.python_files import find_module_file
+        from warrener.packaging.python_files import find_module_file
 
         path = str(find_module_file(path) or path)
     has_name = bool(name) and not Path(file).exists() and (path.endswith(PYTHON_SUFFIX) or Path(path).is_file())
@@ -146,7 +146,7 @@ def find_python_workflows(path: Path, name: str | None = None) -> list[WorkflowF
     Raises:
         InvalidWorkflowError: If the file cannot be imported, or has no such workflow.
     """
-    from warrener.client.python_files import list_workflows, select_workflows
+    from warrener.packaging.python_files import list_workflows, select_workflows
 
     with redirect_stdout(sys.stderr):  # What the file prints must not end up in the JSON output of a command.
         return select_workflows(path, list_workflows(path), name)
@@ -167,7 +167,7 @@ def load_python_workflow(
     Raises:
         InvalidWorkflowError: If the workflow or its parameters are invalid. Each problem has its file and line.
     """
-    from warrener.client.python_definitions import DefinitionBuilder
+    from warrener.packaging.python_definitions import DefinitionBuilder
 
     builder, overrides = DefinitionBuilder(workflow), dict(overrides or {})
     built = builder.build(None if read_params is None else read_params(builder.declare_params()), is_remote=is_remote)

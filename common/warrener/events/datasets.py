@@ -14,8 +14,14 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import format_timestamp
 from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import DatasetRow, DatasetVersionRow
-from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, append_subscription_events, parse_event_filter
-from warrener.events.result_cache import find_derived_results, invalidate_results
+from warrener.events.journal import (
+    MAX_SUBSCRIPTIONS,
+    EventJournal,
+    append_subscription_events,
+    find_derived_results,
+    invalidate_results,
+    parse_event_filter,
+)
 from warrener.events.topics import get_display_name, split_data_path
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
 from warrener.scheduling.dataset_partitions import DatasetVersionState, derive_version_state, rank_version_state

@@ -25,7 +25,13 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import DAY
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.events import EventConsumerRow, EventJournalEntryRow, ResultCacheStatsRow
+from warrener.db.rows.events import (
+    DatasetVersionRow,
+    EventConsumerRow,
+    EventJournalEntryRow,
+    ResultCacheEntryRow,
+    ResultCacheStatsRow,
+)
 from warrener.events.topics import format_topic, get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.workflows.spec.data_fields import EVENT_RETENTION
@@ -193,3 +199,21 @@ def build_dead_letter_alert(row: EventConsumerRow, message: str, *, resolved: bo
         project=row.project,
         suggested_command=f"warrener events history {row.type}/{name} --outcome dead --project {row.project}",
     )
+
+
+def find_derived_results(journal: EventJournal, version: DatasetVersionRow) -> Sequence[ResultCacheEntryRow]:
+    """Return the cached results of the runs that have read a data set version."""
+    return journal.rows.results.list_where_in(
+        "root", (read.run for read in journal.rows.reads.list_where_in("offset", [version.offset]))
+    )
+
+
+def invalidate_results(journal: EventJournal, results: Sequence[ResultCacheEntryRow]) -> int:
+    """Invalidate cached results, and return their number.
+
+    A result that is still being computed is discarded when its task finishes, so that two tasks never compute it at
+    once.
+    """
+    journal.rows.results.delete(result.key for result in results if result.output is not None)
+    journal.rows.results.put(*(result._replace(is_invalidated=True) for result in results if result.output is None))
+    return len(results)

@@ -16,8 +16,6 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId
-from warrener.environments.images import release_image
-from warrener.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
 from warrener.files.manifest import Manifest
 from warrener.files.run_directory import BACKUPS_DIR, CHECKPOINTS_DIR, STAGING_DIR, update_run_directory
 from warrener.files.workspace import open_store
@@ -26,6 +24,8 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import raise_if_cancelled
 from warrener.fs.tree_removal import DiskUsage, empty_trash, measure_disk_usage, move_to_trash
 from warrener.targets.attempt_dir import is_running
+from warrener.targets.environments.images import release_image
+from warrener.targets.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
 
 RunVerdict = Literal["finished", "expired", "deleted", "unknown"]
 """Whether a finished run is kept, is not kept, is being deleted with its logs, or is not in the database."""

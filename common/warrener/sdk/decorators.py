@@ -229,7 +229,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         if (runner := find_runner()) is not None:
             result = runner.call(self._build_request(args, kwargs))
         else:  # The client is imported by name, because it builds on this package and is not installed where jobs run.
-            result = import_module("warrener.client.python_runs").run_workflow(self, args, kwargs)
+            result = import_module("warrener.local.python_runs").run_workflow(self, args, kwargs)
         return result
 
     def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:

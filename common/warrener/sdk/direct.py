@@ -40,7 +40,7 @@ class DirectRunner:
         options = replace_futures(request.options, _get_result)
         args, kwargs = replace_futures((request.args, request.kwargs), _get_result)
         if request.kind in ("shell", "wait"):  # These need more of Warrener than the host of a job may have.
-            return import_module("warrener.client.direct_calls").run(request._replace(options=options, kwargs=kwargs))
+            return import_module("warrener.local.direct_calls").run(request._replace(options=options, kwargs=kwargs))
         context, first = copy_context(), len(self._futures)
         context.run(ACTIVE_RUNNER.set, self if request.kind == "workflow" else None)
         result = context.run(request.subject.function, *args, **kwargs)

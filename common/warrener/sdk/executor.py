@@ -1,4 +1,4 @@
-"""`Executor`. Its work is in `warrener.client.executor_runs`, so that a module which imports it also loads in a job."""
+"""`Executor`. Its work is in `warrener.local.executor_runs`, so that a module which imports it also loads in a job."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Executor(futures.Executor):
                 "a job cannot create an Executor; if a script does that when it is imported, "
                 'move the code under if __name__ == "__main__":'
             )
-        create_run = import_module("warrener.client.executor_runs").ExecutorRun
+        create_run = import_module("warrener.local.executor_runs").ExecutorRun
         self._run = create_run(options, max_workers, batch_options=batch_options, pilots=pilots, profile=profile)
         self._max_workers: int = self._run.parallelism  # Dask and other libraries read this.
 

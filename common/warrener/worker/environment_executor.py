@@ -15,13 +15,13 @@ from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, RECREATE_SUFFIX, TaskKind
-from warrener.environments.agent import EnvironmentAgent, SandboxedEnvironmentAgent
-from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
-from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
-from warrener.environments.lifecycle import EnvironmentIntegrityChecker
-from warrener.environments.store import BuiltEnvironment, get_or_build
 from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.scheduling.placement.resources import get_cache_keys
+from warrener.targets.environments.agent import EnvironmentAgent, SandboxedEnvironmentAgent
+from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
+from warrener.targets.environments.host import AgentCall, EnvironmentHost, build_failure
+from warrener.targets.environments.lifecycle import EnvironmentIntegrityChecker
+from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 from warrener.targets.provider import ResolvedImage, TargetProvider
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
@@ -106,7 +106,7 @@ class EnvironmentTaskExecutor:
 
     async def _resolve_image(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
         """Pin an image for a target that pulls images itself. Nothing is built, so the environment has no directory."""
-        from warrener.environments.image_references import ImageReference
+        from warrener.targets.environments.image_references import ImageReference
 
         request, target = spec.to_request(), self._provider.settings.target_address.type
         if request.manager != "container":

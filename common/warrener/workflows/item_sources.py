@@ -18,11 +18,11 @@ from warrener.core.shell_and_paths import is_external_path, is_url, normalize_pa
 from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_selected
+from warrener.files.transfers.base import ObjectStoreTransfer
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer
-from warrener.transfers.base import ObjectStoreTransfer
 from warrener.workflows.job_inputs import SourceReader, match_source_paths, suggest_path
 from warrener.workflows.planning.item_builder import build_items, finish, iter_input_paths
 from warrener.workflows.planning.item_paths import ItemPath

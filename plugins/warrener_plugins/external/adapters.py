@@ -26,10 +26,10 @@ from warrener.core.redaction import is_secret_reference
 from warrener.core.shell_and_paths import add_shell_fallback, build_script_command, hide_script
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob
+from warrener.files.transfers.http import HttpResponse, RestrictedHttpClient, parse_url
 from warrener.fs.secrets import EXTERNAL_SCOPE, read_secret
 from warrener.messages.sensors import SensorResult
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
-from warrener.transfers.http import HttpResponse, RestrictedHttpClient, parse_url
 
 
 class ExternalJobStateMapping(BaseModel):

@@ -21,7 +21,6 @@ from warrener.core.backoff import Backoff
 from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, UnavailableError
 from warrener.core.ids import WorkerName
-from warrener.environments.host import AgentCall
 from warrener.files.base import OtherSites
 from warrener.files.local_access import LocalAccess
 from warrener.files.relay import HostRecord
@@ -31,6 +30,7 @@ from warrener.scheduling.retries import format_duration
 from warrener.ssh.connections import SshConnectionPool
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target
+from warrener.targets.environments.host import AgentCall
 from warrener.targets.host_checks import HostCommandResult, evaluate_host
 from warrener.targets.provider import HOST_SUBJECT, TargetProvider
 from warrener.worker.host.site_inventory import get_site_fingerprint
@@ -227,7 +227,7 @@ class SshTargetProvider(_HpcTargetProvider):
         return HostRecord(f"{label}-{digest[:8]}", *location)
 
     def open_job_host(self, target: Target, stores: SiteFiles) -> AbstractAsyncContextManager[SshJobHost]:
-        from warrener.transfers.ssh import AllowedSshDirectory, SshLocation
+        from warrener.files.transfers.ssh import AllowedSshDirectory, SshLocation
 
         assert isinstance(target, RemoteTarget)
         address, access = self.settings.target_address, LocalAccess.from_settings(self.settings)

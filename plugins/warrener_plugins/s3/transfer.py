@@ -19,8 +19,7 @@ from typing import Final, Self
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TargetDownError, TaskFailedError
 from warrener.files.manifest import matches_glob
-from warrener.fs.project_roots import READ_ONLY_PREFIX, expand_roots
-from warrener.transfers.base import (
+from warrener.files.transfers.base import (
     DirectoryManifest,
     DirectoryManifestEntry,
     ObjectStoreTransfer,
@@ -29,7 +28,8 @@ from warrener.transfers.base import (
     TransferredFile,
     TransferSourceFile,
 )
-from warrener.transfers.directory_listing import MAX_ENTRIES, NoMatchError, get_base_dir
+from warrener.files.transfers.directory_listing import MAX_ENTRIES, NoMatchError, get_base_dir
+from warrener.fs.project_roots import READ_ONLY_PREFIX, expand_roots
 from warrener_plugins.s3.client import (
     PART_BYTES,
     S3AccessError,

@@ -22,10 +22,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from warrener.core.errors import UnavailableError
+from warrener.files.transfers.address_checks import resolve_host
+from warrener.files.transfers.ssh import SshHostToHostCopier, SshLocation
 from warrener.ssh.client import SshHost
 from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool
-from warrener.transfers.address_checks import resolve_host
-from warrener.transfers.ssh import SshHostToHostCopier, SshLocation
 from warrener_plugins.scp.script_session import SshScriptSession, open_script_session
 
 _DEFAULT_AUTHORIZED_KEYS: Final = ".ssh/authorized_keys"

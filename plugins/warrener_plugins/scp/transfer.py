@@ -19,12 +19,12 @@ from functools import partial
 from typing import Final, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
+from warrener.files.transfers.base import TransferContext, TransferredFile, TransferSourceFile, WritableTransfer
+from warrener.files.transfers.receiver import CHUNK_BYTES, build_no_space_error, verify_transfer
+from warrener.files.transfers.ssh import AllowedSshDirectory, list_ssh_roots, normalize_ssh_url, resolve_location
 from warrener.fs.threads import run_in_thread
 from warrener.ssh.client import SshHost
 from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, SshConnectionPool
-from warrener.transfers.base import TransferContext, TransferredFile, TransferSourceFile, WritableTransfer
-from warrener.transfers.receiver import CHUNK_BYTES, build_no_space_error, verify_transfer
-from warrener.transfers.ssh import AllowedSshDirectory, list_ssh_roots, normalize_ssh_url, resolve_location
 from warrener_plugins.scp.script_session import SshScriptSession, open_script_session
 
 _MAX_CONCURRENT_FILES: Final = 2

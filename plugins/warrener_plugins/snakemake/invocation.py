@@ -21,17 +21,17 @@ from pathlib import Path
 from typing import Any
 
 from warrener.api.tasks import TaskView
-from warrener.client.driven_runs import DrivenRun, RunResult, wait_for_end
-from warrener.client.embedded import Connection, connect
-from warrener.client.resuming import FollowerLocks
 from warrener.client.sync_client import Client
-from warrener.client.ui_links import describe_run_page
 from warrener.core import system
 from warrener.core.errors import ConflictError, UnavailableError, WarrenerError
 from warrener.core.ids import sanitize_name
 from warrener.core.json_utils import Json
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import TaskState
+from warrener.local.driven_runs import DrivenRun, RunResult, wait_for_end
+from warrener.local.embedded import Connection, connect
+from warrener.local.resuming import FollowerLocks
+from warrener.local.ui_links import describe_run_page
 from warrener_plugins.snakemake.tasks import DRIVER_TASK
 
 _MAX_SLOTS = 10_000

@@ -19,10 +19,10 @@ import pytest
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
-from warrener.environments.agent import EnvironmentAgent
-from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
-from warrener.environments.host import BuildLogCallback, EnvironmentHost
-from warrener.environments.store import BuiltEnvironment, get_or_build
+from warrener.targets.environments.agent import EnvironmentAgent
+from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
+from warrener.targets.environments.host import BuildLogCallback, EnvironmentHost
+from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 
 
 @dataclass(frozen=True)

@@ -20,15 +20,15 @@ import pytest_asyncio
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
-from warrener.fs.site_layout import SiteLayout
-from warrener.transfers.base import (
+from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     ObjectStoreTransfer,
     Transfer,
     TransferSourceFile,
     WritableTransfer,
 )
-from warrener.transfers.registry import TransferRegistry
+from warrener.files.transfers.registry import TransferRegistry
+from warrener.fs.site_layout import SiteLayout
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 

@@ -30,12 +30,12 @@ from warrener.core.task_kinds import TaskKind
 from warrener.db.store import open_store
 from warrener.files.local_access import LocalAccess
 from warrener.files.run_files import SiteFiles
+from warrener.files.transfers.registry import TransferRegistry
 from warrener.messages.signing import create_keys
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import get_loop_factory
 from warrener.targets.local import LocalTarget, stop_all_jobs
-from warrener.transfers.registry import TransferRegistry
 from warrener.worker.startup import get_site, get_worker_name, run_worker
 from warrener_plugins.workflow_testing.definitions import STUB_APP
 from warrener_plugins.workflow_testing.stubs import StubbingJobExecutor, StubbingStageExecutor, StubCallExecutor, Stubs

@@ -15,13 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from warrener.api.tasks import TaskView
-from warrener.client.python_definitions import DefinitionBuilder
-from warrener.client.results import load_run_result
-from warrener.client.run_progress import read_log_tail
-from warrener.client.run_summary import summarize_run
 from warrener.client.sync_client import Client
-from warrener.client.uploads import Upload, read_directory
-from warrener.client.user_code import is_user_file
 from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, load_workflow_file, split_workflow_name
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
@@ -30,6 +24,12 @@ from warrener.core.run_states import RunState
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX
 from warrener.core.task_states import TaskState
 from warrener.fs.site_layout import SiteLayout
+from warrener.local.results import load_run_result
+from warrener.local.run_progress import read_log_tail
+from warrener.local.run_summary import summarize_run
+from warrener.packaging.python_definitions import DefinitionBuilder
+from warrener.packaging.uploads import Upload, read_directory
+from warrener.packaging.user_code import is_user_file
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction
 from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import VALUES_DIR

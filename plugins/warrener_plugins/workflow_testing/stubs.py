@@ -31,6 +31,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import suggest_name
 from warrener.files.delivery import open_delivery
 from warrener.files.manifest import Entry, FileView
+from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
@@ -39,7 +40,6 @@ from warrener.sdk.exceptions import encode_exception
 from warrener.sdk.job import FUNCTION_ARGUMENT, PICKLED_MODULE
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
-from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec

@@ -21,12 +21,7 @@ from typing import Any
 
 from warrener.api.run_files import TaskInputsView
 from warrener.api.tasks import TaskDetailView
-from warrener.client.function_packages import find_project_root
-from warrener.client.python_files import find_module_file, import_file
-from warrener.client.results import download_arguments
-from warrener.client.run_summary import format_command_lines, read_command
 from warrener.client.sync_client import Client
-from warrener.client.user_code import format_user_traceback, is_user_file
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import ConflictError, InvalidRequestError
 from warrener.core.ids import InstanceId
@@ -35,8 +30,13 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_queue_target
 from warrener.core.task_states import TaskState
 from warrener.files.base import MissingContentError
+from warrener.local.results import download_arguments
+from warrener.local.run_summary import format_command_lines, read_command
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import Layer
+from warrener.packaging.function_packages import find_project_root
+from warrener.packaging.python_files import find_module_file, import_file
+from warrener.packaging.user_code import format_user_traceback, is_user_file
 from warrener.runtime.logs import configure_logs
 from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import SerializationError

@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from warrener.client.run_summary import RunSummary
 from warrener.client.sync_client import Client
 from warrener.core.errors import InvalidRequestError
 from warrener.core.shell_and_paths import is_url
@@ -22,6 +21,7 @@ from warrener.files.manifest import NO_TASK, Entry, FileView, Manifest, PathPatt
 from warrener.files.run_files import RunFiles
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
+from warrener.local.run_summary import RunSummary
 from warrener.messages.files import Layer
 from warrener.targets.site_files import open_site_files
 from warrener.workflows.published_outputs import describe_publication, select_published

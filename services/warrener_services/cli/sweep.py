@@ -22,12 +22,12 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import RunRequest
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.sync_client import Client, Run
-from warrener.client.uploads import Upload
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import describe_value, format_name, suggest_name
 from warrener.messages.base import split_into_batches
+from warrener.packaging.uploads import Upload
 from warrener.workflows.loader import parse_plain_scalar, parse_yaml
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes

@@ -11,9 +11,9 @@ import sys
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
+from warrener.files.transfers.registry import TransferRegistry
 from warrener.runtime.service import run_service
 from warrener.targets.site_files import open_site_files
-from warrener.transfers.registry import TransferRegistry
 from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker
 from warrener_services.data_staging.executor import StageExecutor
 

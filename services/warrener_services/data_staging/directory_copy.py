@@ -19,8 +19,7 @@ from typing import Final
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.ssh.connections import LoginRequiredError
-from warrener.transfers.base import (
+from warrener.files.transfers.base import (
     RETRY_DELAYS_S,
     DirectoryCapableTransfer,
     DirectoryManifest,
@@ -30,8 +29,9 @@ from warrener.transfers.base import (
     TransferObserver,
     TransferredFile,
 )
-from warrener.transfers.directory_listing import get_base_dir, join_location
-from warrener.transfers.receiver import build_no_space_error
+from warrener.files.transfers.directory_listing import get_base_dir, join_location
+from warrener.files.transfers.receiver import build_no_space_error
+from warrener.ssh.connections import LoginRequiredError
 
 log = structlog.get_logger(__name__)
 

@@ -33,22 +33,22 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_selected
 from warrener.files.relay import RelayedStore
 from warrener.files.run_files import RunFiles, SiteFiles
-from warrener.fs.project_roots import current_project
-from warrener.fs.threads import run_in_thread
-from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
-from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
-from warrener.ssh.connections import LoginRequiredError
-from warrener.transfers.base import (
+from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     Transfer,
     TransferredFile,
     TransferSourceFile,
     WritableTransfer,
 )
-from warrener.transfers.directory_listing import NoMatchError, get_base_dir, join_location
-from warrener.transfers.http import RestrictedHttpClient
-from warrener.transfers.registry import TransferRegistry
+from warrener.files.transfers.directory_listing import NoMatchError, get_base_dir, join_location
+from warrener.files.transfers.http import RestrictedHttpClient
+from warrener.files.transfers.registry import TransferRegistry
+from warrener.fs.project_roots import current_project
+from warrener.fs.threads import run_in_thread
+from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
+from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
+from warrener.ssh.connections import LoginRequiredError
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader

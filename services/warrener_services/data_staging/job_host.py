@@ -18,9 +18,9 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.manifest import Entry, iter_parents
 from warrener.files.relay import RelayedStore, list_hosts
+from warrener.files.transfers.base import DirectoryCapableTransfer, Transfer, TransferredFile, TransferSourceFile
+from warrener.files.transfers.directory_listing import DirectoryEntry, get_base_dir, join_location
 from warrener.ssh.client import DEFAULT_SSH_PORT
-from warrener.transfers.base import DirectoryCapableTransfer, Transfer, TransferredFile, TransferSourceFile
-from warrener.transfers.directory_listing import DirectoryEntry, get_base_dir, join_location
 from warrener.workflows.spec.task_kinds import StageItemSpec
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer, build_entry
 from warrener_services.data_staging.transfers.file import DirectoryTransfer

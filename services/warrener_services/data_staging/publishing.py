@@ -27,8 +27,8 @@ from warrener.files.delivery_record import DeliveryRecord, Publication
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, FileView
 from warrener.files.run_files import RunFiles
+from warrener.files.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.workflows.job_inputs import SourceReader, list_current
 from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches, select_published
 from warrener.workflows.spec.task_kinds import StageTaskSpec

@@ -17,10 +17,10 @@ from warrener.files.base import MissingContentError
 from warrener.files.manifest import Entry, overlay
 from warrener.files.run_directory import STAGING_DIR
 from warrener.files.run_files import RunFiles
+from warrener.files.transfers.base import TransferSourceFile
+from warrener.files.transfers.confined_paths import open_source
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
 from warrener.messages.files import TaskFiles
-from warrener.transfers.base import TransferSourceFile
-from warrener.transfers.confined_paths import open_source
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 

@@ -23,6 +23,14 @@ from typing import Any, NamedTuple
 from pydantic import ValidationError
 
 from warrener.api.runs import DryRunAction, DryRunTaskView
+from warrener.cache.cache_keys import (
+    CacheKey,
+    compute_cache_key,
+    compute_task_id,
+    needs_input_digests,
+    render_cached_spec,
+)
+from warrener.cache.result_cache import FORCED_REASON, find_miss_reason
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
@@ -34,14 +42,6 @@ from warrener.core.validation_messages import has_scheme
 from warrener.db.base import Transaction
 from warrener.db.rows.events import ResultCacheEntryRow
 from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.events.cache_keys import (
-    CacheKey,
-    compute_cache_key,
-    compute_task_id,
-    needs_input_digests,
-    render_cached_spec,
-)
-from warrener.events.result_cache import FORCED_REASON, find_miss_reason
 from warrener.files.manifest import matches_glob
 from warrener.messages.files import MAX_LAYERS, InputDigests, InputQuery, Layer, parse_task_files
 from warrener.scheduling.joins import (

@@ -15,7 +15,7 @@ from warrener.config.settings import LOCAL_MAIL_SERVER
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.redaction import is_secret_reference
 from warrener.events.recipients import PRIVATE_HOST_MESSAGE, find_addresses, resolve_webhook
-from warrener.transfers.http import RestrictedHttpClient
+from warrener.files.transfers.http import RestrictedHttpClient
 from warrener.workflows.spec.notify import OWNER, describe_webhook, is_webhook
 
 if TYPE_CHECKING:

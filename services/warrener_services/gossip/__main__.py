@@ -21,7 +21,7 @@ from warrener.membership.factory import open_membership
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service
-from warrener_services.gossip.alerting.processor import run_alert_processor
+from warrener_services.alerts.processor import run_alert_processor
 from warrener_services.gossip.discovery_and_config import serve_discovery_and_config
 from warrener_services.gossip.membership_publisher import MembershipPublisher
 

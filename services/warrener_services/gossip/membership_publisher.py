@@ -25,18 +25,18 @@ from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableEr
 from warrener.core.ids import new_token
 from warrener.membership import tags
 from warrener.membership.base import ClusterMembership, GossipMember, MembershipChange, MemberStatus
-from warrener.messages.base import MAX_NAMED_ITEMS, encode
-from warrener.messages.control import GossipMemberInfo, MembershipUpdate
-from warrener.runtime.component_restarts import run_with_restarts
-from warrener.runtime.messaging import consume_forever
-from warrener.runtime.metrics import Sample
-from warrener_services.gossip.health_listener import HealthListener, OutageTracker
-from warrener_services.gossip.membership_events import (
+from warrener.membership.health_listener import HealthListener, OutageTracker
+from warrener.membership.membership_events import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
     apply_membership_change,
 )
+from warrener.messages.base import MAX_NAMED_ITEMS, encode
+from warrener.messages.control import GossipMemberInfo, MembershipUpdate
+from warrener.runtime.component_restarts import run_with_restarts
+from warrener.runtime.messaging import consume_forever
+from warrener.runtime.metrics import Sample
 from warrener_services.gossip.metrics import build_member_samples
 
 log = structlog.get_logger(__name__)

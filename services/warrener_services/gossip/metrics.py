@@ -16,13 +16,6 @@ MEMBERS = Metric(
     "Each gossip service sees the whole pool, so combine several with `max`.",
     ("status",),
 )
-NOTIFICATIONS = Metric(
-    "warrener_notification_sends_total",
-    "counter",
-    "Tries to send a notification by `email` or `webhook`. "
-    "The result is `sent`, `retry` (no server accepted it), `unconfirmed` or `rejected`.",
-    ("channel", "result"),
-)
 
 
 def build_member_samples(members: Iterable[GossipMember]) -> list[Sample]:

@@ -13,13 +13,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN
-from warrener.environments.images import SIF_NAME, get_engine_marker
-from warrener.environments.lifecycle import get_project_marker, get_sandbox_marker
 from warrener.files.local_access import LocalAccess
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import ContainerMount
+from warrener.targets.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN
+from warrener.targets.environments.images import SIF_NAME, get_engine_marker
+from warrener.targets.environments.lifecycle import get_project_marker, get_sandbox_marker
 from warrener.targets.sandbox import Sandbox
 from warrener.workflows.spec.confinement import build_confinement_error
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec

@@ -13,8 +13,6 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.redaction import SECRET_PREFIX
 from warrener.core.shell_and_paths import add_shell_fallback, hide_script
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
-from warrener.environments.base import ACTIVATION_SCRIPT
-from warrener.environments.lifecycle import COMPLETE_MARKER
 from warrener.files.run_directory import CHECKPOINTS_DIR
 from warrener.fs.secrets import read_secret
 from warrener.fs.site_layout import SiteLayout
@@ -30,6 +28,8 @@ from warrener.targets.base import (
     JobContainer,
     JobFinished,
 )
+from warrener.targets.environments.base import ACTIVATION_SCRIPT
+from warrener.targets.environments.lifecycle import COMPLETE_MARKER
 from warrener.targets.shell_setup import SETUP_ERROR_PREFIX, SETUP_FAILED_EXIT_CODE, wrap_with_setup
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec, TargetSetupSpec
 

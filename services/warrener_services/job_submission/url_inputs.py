@@ -29,15 +29,15 @@ from warrener.core.sizes import format_size
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, PathPatterns, iter_stems
+from warrener.files.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer
+from warrener.files.transfers.confined_paths import ConfinedPath
+from warrener.files.transfers.receiver import receive_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer
-from warrener.transfers.confined_paths import ConfinedPath
-from warrener.transfers.receiver import receive_file
 from warrener.workflows.spec.task_kinds import JobSpec
 
 if TYPE_CHECKING:
-    from warrener.transfers.registry import TransferRegistry
+    from warrener.files.transfers.registry import TransferRegistry
 
 _CONCURRENT_FILES: Final = 8
 
@@ -61,7 +61,7 @@ class UrlInputFetcher(AsyncCloseable):
 
     def get_transfer(self, url: str) -> ObjectStoreTransfer:
         """Return the transfer for a URL."""
-        from warrener.transfers.registry import TransferRegistry
+        from warrener.files.transfers.registry import TransferRegistry
 
         if self._settings is None:
             raise TaskFailedError(FailureCause.REJECTED, f"this worker cannot read {url}; use a stage task")

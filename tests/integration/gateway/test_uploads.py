@@ -22,7 +22,6 @@ from tests.support.gateway import TOKEN, WORKFLOW, make_http_client, make_settin
 from tests.support.sampling import sample
 from warrener.api.uploads import CHUNK_BYTES
 from warrener.client.async_client import AsyncClient
-from warrener.client.uploads import Upload, read_directory
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError, TaskFailedError
 from warrener.db.backup import back_up_store, restore_store
@@ -36,6 +35,7 @@ from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.uploads import UploadStore
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import UploadDownloadLink
+from warrener.packaging.uploads import Upload, read_directory
 from warrener_plugins.testing.stores import ContentStoreTestSuite, Damage
 
 DATA = os.urandom(CHUNK_BYTES + 1_000)

@@ -13,9 +13,9 @@ from types import ModuleType
 
 import pytest
 
-from warrener.client.function_packages import FunctionPackage
-from warrener.client.uploads import Upload
 from warrener.core.errors import InvalidRequestError
+from warrener.packaging.function_packages import FunctionPackage
+from warrener.packaging.uploads import Upload
 from warrener.sdk.job import CATALOG_FILE
 
 ETL = """\
@@ -150,7 +150,7 @@ def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Load
 SCRIPT = """\
 import os
 import settings
-from warrener.client.function_packages import FunctionPackage
+from warrener.packaging.function_packages import FunctionPackage
 from warrener.core.errors import InvalidRequestError
 
 LIMIT = 1

@@ -16,7 +16,8 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import MapItemsView, TaskView
-from warrener.client.run_progress import (
+from warrener.db.rows.workers import WorkerRow
+from warrener.local.run_progress import (
     MAX_LINE_CHARS,
     OutputLine,
     ProgressPrinter,
@@ -25,8 +26,7 @@ from warrener.client.run_progress import (
     clean_output_line,
     count_progress,
 )
-from warrener.client.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
-from warrener.db.rows.workers import WorkerRow
+from warrener.local.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
 from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, render_tasks
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)

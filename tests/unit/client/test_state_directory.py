@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from warrener.client import state_directory as states
-from warrener.client.embedded import connect
 from warrener.client.fingerprint import compute_fingerprint
 from warrener.client.local_server import _list_shared_states
 from warrener.client.requests import HttpRequest
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import InvalidSettingsError
+from warrener.local.embedded import connect
 from warrener.targets.host_checks import get_base_env
 from warrener_services.cli.launch.control import ControlServer
 
@@ -231,7 +231,7 @@ def test_inherited_environment_omits_warrener_and_shell_variables() -> None:
 
 
 def test_server_can_be_started_before_any_slow_import() -> None:
-    code = "import sys, warrener.client.embedded; print({'pydantic', 'asyncio', 'httpx'} & sys.modules.keys())"
+    code = "import sys, warrener.local.embedded; print({'pydantic', 'asyncio', 'httpx'} & sys.modules.keys())"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"
 
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from warrener.client.endpoints.uploads import prepare_attachments
-from warrener.client.uploads import Upload, read_directory, replace_directory
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.packaging.uploads import Upload, read_directory, replace_directory
 from warrener.workflows.loader import set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
 

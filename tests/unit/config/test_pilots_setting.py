@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from warrener.client.embedded import PilotsFlag, apply_target_flags, connect
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.pilots import PilotConfig
+from warrener.local.embedded import PilotsFlag, apply_target_flags, connect
 from warrener_services.cli.launch.target_workers import get_target_name
 
 

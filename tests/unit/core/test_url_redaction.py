@@ -17,8 +17,8 @@ from warrener.core.errors import InvalidRequestError
 from warrener.db.postgresql import PostgresqlDriver
 from warrener.db.store import open_store, parse_database_url
 from warrener.membership.factory import open_membership
-from warrener_services.gossip.alerting.routing import validate_webhook_url
-from warrener_services.gossip.alerting.smtp import parse_server_url
+from warrener_services.alerts.routing import validate_webhook_url
+from warrener_services.alerts.smtp import parse_server_url
 
 
 def broker(url: str) -> None:

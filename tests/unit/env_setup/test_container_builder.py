@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from warrener.core.errors import TaskFailedError
-from warrener.environments.image_references import ImageReference
+from warrener.targets.environments.image_references import ImageReference
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener_services.env_setup.builders.container import ContainerImageBuilder
 from warrener_services.env_setup.builders.image_digest import fetch_digest

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from warrener.environments.base import EnvironmentRequest
-from warrener.environments.store import compute_key
+from warrener.targets.environments.base import EnvironmentRequest
+from warrener.targets.environments.store import compute_key
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
 
 PLATFORM, NEWER = '{"libc": "glibc 2.36"}', '{"libc": "glibc 2.37"}'

@@ -9,7 +9,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import get_subscription_queue
-from warrener.transfers.http import RestrictedHttpClient
+from warrener.files.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.events.subscriptions import EVENT_PAGE_KIND, push_page
 
 

@@ -15,13 +15,13 @@ import pytest
 from tests.support.cache_harness import CacheHarness
 from tests.support.sampling import SEED, case_count
 from tests.support.scheduler_harness import FakeWorker, force_chunking
-from warrener.client.run_summary import summarize_run
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.files.manifest import Manifest, overlay
 from warrener.files.workspace import open_store
+from warrener.local.run_summary import summarize_run
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.environments.lifecycle import try_build_lock
+from warrener.targets.environments.lifecycle import try_build_lock
 from warrener_services.cli.launch.up import _lock_state_dir
 
 Held = Callable[[Path], AbstractContextManager[bool]]

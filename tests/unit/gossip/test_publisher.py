@@ -17,10 +17,10 @@ from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.errors import BrokerUnavailableError, MembershipUnavailableError
 from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
+from warrener.membership.health_listener import HealthListener, OutageTracker
 from warrener.messages.base import decode, encode
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener_services.gossip.health_listener import HealthListener, OutageTracker
 from warrener_services.gossip.membership_publisher import (
     MembershipPublisher,
     MembershipUpdateBuffer,

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.support.membership import get_alive_names
 from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
-from warrener_services.gossip.membership_events import (
+from warrener.membership.membership_events import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-import warrener.environments
 import warrener.membership.serf
 import warrener.targets
+import warrener.targets.environments
 import warrener_plugins.autoscaler.drivers
 import warrener_services.env_setup.builders
 import warrener_services.job_submission
@@ -72,7 +72,7 @@ ALLOWED = {
     "image_digest.py": {"_find_login"},
 }
 PACKAGES = (
-    warrener.environments,
+    warrener.targets.environments,
     warrener.membership,
     warrener.membership.serf,
     warrener.targets,

@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.client.embedded import resolve_target_settings
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, TaskFailedError
+from warrener.local.embedded import resolve_target_settings
 from warrener.targets.base import Job, JobLost, JobResources
 from warrener_plugins.kubernetes.config import KubernetesConfig
 from warrener_plugins.kubernetes.logs import PodLog, PodOutputReader

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.transfers.address_checks import is_public, resolve_allowed_addresses
+from warrener.files.transfers.address_checks import is_public, resolve_allowed_addresses
 
 PRIVATE = [
     "127.0.0.1", "0.0.0.0", "10.1.2.3", "172.31.255.255", "192.168.0.1", "169.254.169.254", "100.64.0.1",

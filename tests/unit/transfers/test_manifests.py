@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.transfers.directory_listing import (
+from warrener.files.transfers.directory_listing import (
     MAX_DEPTH,
     MAX_ENTRIES,
     DirectoryEntry,

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.transfers.confined_paths import confine_path, find_containing_root, open_parent_dir, open_source
+from warrener.files.transfers.confined_paths import confine_path, find_containing_root, open_parent_dir, open_source
 
 NAMES = st.sampled_from(["a", "b", ".", "..", "", "link", "up", "file", "…", "a b", "%2e%2e", "\0", "~"])
 PATHS = st.lists(NAMES, max_size=6).map("/".join) | st.text(max_size=20)

@@ -9,8 +9,8 @@ import pytest
 
 from warrener.core.errors import InvalidSettingsError, TaskFailedError
 from warrener.files.local_access import LocalAccess
+from warrener.files.transfers.ssh import AllowedSshDirectory, resolve_location
 from warrener.fs.project_roots import current_project
-from warrener.transfers.ssh import AllowedSshDirectory, resolve_location
 from warrener_plugins.s3.client import S3Client
 from warrener_plugins.s3.transfer import S3Transfer
 

@@ -30,8 +30,8 @@ from warrener.files.manifest import Entry, Manifest, parse_entry
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
-    from warrener.client.uploads import Upload
     from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
+    from warrener.packaging.uploads import Upload
 
 ProgressMessages = Callable[[str], None]
 """Receives a line for the user at the start of a transfer, and every few seconds while it lasts."""
@@ -139,7 +139,7 @@ class UploadApi(ClientApiBase):
         definition, upload = workflow.definition.definition, workflow.package
         self._connection.expect_workflow()
         if not await self._is_directory_shared(definition, project):
-            from warrener.client.uploads import replace_directory
+            from warrener.packaging.uploads import replace_directory
 
             definition, upload = await self._connection.run_blocking(
                 partial(replace_directory, workflow.definition, param_sets or [workflow.params], upload)
@@ -310,8 +310,8 @@ def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[Su
     Raises:
         InvalidRequestError: If the code cannot be checked out or read.
     """
-    from warrener.client.source_trees import GIT_PREFIX, checkout_git_source
-    from warrener.client.uploads import read_directory
+    from warrener.packaging.source_trees import GIT_PREFIX, checkout_git_source
+    from warrener.packaging.uploads import read_directory
 
     if isinstance(code, str) and code.startswith(GIT_PREFIX):
         with checkout_git_source(code) as (directory, source):

@@ -64,7 +64,7 @@ def _is_set(value: object) -> bool:
 
 
 def _find_unsafe_path(spec: Mapping[str, Any]) -> str | None:
-    from warrener.environments.image_references import REFERENCE_PATTERN
+    from warrener.targets.environments.image_references import REFERENCE_PATTERN
 
     if spec.get("workdir") not in (None, "private"):
         return "it has `workdir: project`; declare its inputs and outputs instead"

@@ -32,11 +32,11 @@ from warrener.core.yaml_shorthands import (
     accept_boolean,
     ensure_list,
 )
+from warrener.files.transfers.base import load_transfer_class
 from warrener.messages.base import NameText
 from warrener.scheduling.dataset_partitions import RequiredQuality, validate_partition_path, validate_topic_name
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
-from warrener.transfers.base import load_transfer_class
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import Template, compile_expression, compile_template

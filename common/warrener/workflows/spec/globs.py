@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
-from warrener.transfers.base import validate_object_url
+from warrener.files.transfers.base import validate_object_url
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
 

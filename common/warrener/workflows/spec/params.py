@@ -41,7 +41,7 @@ from warrener.core.validation_messages import (
     format_problems,
     has_scheme,
 )
-from warrener.transfers.base import validate_object_url
+from warrener.files.transfers.base import validate_object_url
 from warrener.workflows.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
 
 MAX_MATCH_LENGTH = 10_000

@@ -23,8 +23,8 @@ from pydantic import (
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import describe_value
-from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentRequest
 from warrener.plugins import PluginError
+from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentRequest
 from warrener.targets.shell_setup import validate_module_name
 from warrener.workflows.spec.base import SpecModel, allow_templates
 from warrener.workflows.templates import TEMPLATE_OPEN

@@ -42,10 +42,15 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
 from warrener.core.validation_messages import JsonPath, describe_value, format_name, has_scheme, suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
+from warrener.files.transfers.base import (
+    DirectoryCapableTransfer,
+    WritableTransfer,
+    load_transfer_class,
+    validate_object_url,
+)
 from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
-from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class, validate_object_url
 from warrener.workflows.spec.base import SpecModel, allow_templates
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.templates import TEMPLATE_OPEN

@@ -10,9 +10,9 @@ from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.local_access import LocalAccess
+from warrener.files.transfers.base import Transfer, TransferContext, TransferSourceFile
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.threads import run_in_thread
-from warrener.transfers.base import Transfer, TransferContext, TransferSourceFile
 
 CHUNK_BYTES = 1024 * 1024
 # KeyError means that the member is missing, and RuntimeError that it is encrypted or uses an unknown compression.

@@ -11,9 +11,9 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-from warrener.environments.agent import EnvironmentAgent
-from warrener.environments.lifecycle import EnvironmentIntegrityChecker
 from warrener.fs.site_layout import SiteLayout
+from warrener.targets.environments.agent import EnvironmentAgent
+from warrener.targets.environments.lifecycle import EnvironmentIntegrityChecker
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
 _IDLE_TIMEOUT_S = 60.0

@@ -9,7 +9,7 @@ from itertools import count
 from typing import Any
 
 from warrener.core.errors import UnavailableError
-from warrener.environments.host import AgentCall
+from warrener.targets.environments.host import AgentCall
 from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RemoteHelperRpcChannel
 
 _CLOSE_TIMEOUT_S = 30.0

@@ -191,9 +191,9 @@ def _confirm_backfill(plan: BackfillView) -> None:
 
 def _watch_active_run(client: Client, view: BackfillView) -> None:
     """Show the progress and the result of the backfill's oldest running run, if it has one."""
-    from warrener.client.run_progress import RunFollower
-    from warrener.client.run_summary import summarize_run
     from warrener.core.timezones import format_timestamp
+    from warrener.local.run_progress import RunFollower
+    from warrener.local.run_summary import summarize_run
     from warrener_services.cli.formatting.live_view import display_progress
 
     for run in reversed(client.list_runs(workflow=view.workflow, state=["running"], limit=1_000).runs):

@@ -121,7 +121,7 @@ def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> 
 
 def _read_with_code(files: Sequence[str], directory: Path | None, env: str | None) -> dict[str, LoadedWorkflow]:
     from warrener.client.endpoints.uploads import prepare_attachments
-    from warrener.client.source_trees import GIT_PREFIX
+    from warrener.packaging.source_trees import GIT_PREFIX
 
     sources: list[Path | str] = [path for path in files if path.startswith(GIT_PREFIX)]
     sources += [] if directory is None else [directory]

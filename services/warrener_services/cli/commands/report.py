@@ -81,8 +81,8 @@ def report(
 
 def _read_failures(client: Client, run: RunDetailView) -> list[ReportedFailure]:
     """Return the first failed tasks of a run, beginning with the one that made it fail, which may be in a child run."""
-    from warrener.client.run_progress import read_log_tail
-    from warrener.client.run_summary import LOG_TAIL_LINES
+    from warrener.local.run_progress import read_log_tail
+    from warrener.local.run_summary import LOG_TAIL_LINES
     from warrener_services.gateway.web.report import ReportedFailure
 
     failed = client.list_tasks(run.id, state=["failed", "expired"], limit=_MAX_FAILURES).tasks

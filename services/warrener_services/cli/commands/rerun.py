@@ -184,14 +184,14 @@ def _check_embedded_files(client: Client, run: str, *, is_skipped: bool) -> None
 
 def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
     """Raise `ConflictError` if a run would use uploaded files that differ from those in the workflow's directory."""
-    from warrener.client.published_files import find_own_upload
+    from warrener.local.published_files import find_own_upload
 
     current = client.get_status(run, max_tasks=0)
     if client.is_embedded or (own := find_own_upload(client, current)) is None or own.code.get("source"):
         return
     if current.logical_time and own.deployment:
         return  # A deployment is meant to keep its files.
-    from warrener.client.uploads import find_changed_source, list_needed_sources, update_fields
+    from warrener.packaging.uploads import find_changed_source, list_needed_sources, update_fields
     from warrener.workflows.planning.definition import WorkflowDefinition
 
     directory = own.code["directory"]

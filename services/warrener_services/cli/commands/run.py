@@ -38,9 +38,9 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.client.run_summary import RunSummary
-    from warrener.client.runner import FinishedRun
     from warrener.client.workflow_files import LoadedWorkflow, Selector
+    from warrener.local.run_summary import RunSummary
+    from warrener.local.runner import FinishedRun
 
 _EPILOG = """
 [bold]A first workflow, hello.yaml[/bold]
@@ -111,7 +111,7 @@ def run(
 
     A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
     """
-    from warrener.client.embedded import is_target_remote, start_early
+    from warrener.local.embedded import is_target_remote, start_early
     from warrener_services.cli.generated_code import speed_up_imports
 
     if publish_partial and (detach or in_process):
@@ -132,7 +132,7 @@ def run(
         from warrener.client.requests import build_run_request, is_python_workflow
         from warrener_services.cli.input_parsing import parse_datetime, read_workflow
 
-        import_module("warrener.client.runner")
+        import_module("warrener.local.runner")
 
     if not is_python_workflow(file):
         skip_collection_at_exit()
@@ -158,8 +158,8 @@ def run(
     print_schedule_hint(workflow)
     options |= {"jobs": jobs, "profile": profile}
     if detach:
-        from warrener.client.run_progress import ProgressPrinter
-        from warrener.client.runner import start_detached
+        from warrener.local.run_progress import ProgressPrinter
+        from warrener.local.runner import start_detached
 
         on_progress, link_stream = None if quiet else ProgressPrinter(), None if quiet or as_json else sys.stderr
         started = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
@@ -189,10 +189,10 @@ def _build_selector(file: str, outputs: list[str], *, force: bool) -> Selector:
 
 def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> int:
     """Call a Python workflow without a server, and return the exit code."""
-    from warrener.client.python_definitions import DefinitionBuilder
-    from warrener.client.python_runs import run_in_process
-    from warrener.client.user_code import format_user_traceback
     from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, split_workflow_name
+    from warrener.local.python_runs import run_in_process
+    from warrener.packaging.python_definitions import DefinitionBuilder
+    from warrener.packaging.user_code import format_user_traceback
     from warrener_services.cli.input_parsing import read_params
 
     path, name = split_workflow_name(file)
@@ -213,7 +213,7 @@ def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> in
 
 
 def _show_dry_run(workflow: LoadedWorkflow, profile: str | None, options: dict[str, Any], *, as_json: bool) -> None:
-    from warrener.client.runner import preview_run
+    from warrener.local.runner import preview_run
     from warrener_services.cli.formatting.dry_runs import print_dry_run
 
     view = preview_run(workflow, profile=profile, **options)
@@ -226,7 +226,7 @@ def _run_to_end(
     workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool, publish_partial: bool
 ) -> int:
     """Run a workflow and return the exit code. Typer turns a `KeyboardInterrupt` into the exit code 130."""
-    from warrener.client.runner import run_to_end
+    from warrener.local.runner import run_to_end
     from warrener_services.cli.formatting.live_view import display_progress, print_summary
 
     is_verbose = not (quiet or as_json)

@@ -407,7 +407,7 @@ def _explain_wait(name: str, task: str | None, *, as_json: bool) -> None:
     for item in found.tasks:
         print_line(f"  {item.task}: {item.explanation}")
     if pilots := found.pilots:
-        from warrener.client.pilots import MAX_LISTED_PILOTS, format_pilot, format_pilot_totals
+        from warrener.api.descriptions.pilots import MAX_LISTED_PILOTS, format_pilot, format_pilot_totals
 
         print_line(f"Pilots: {format_pilot_totals(pilots)}")
         if earlier := pilots[:-MAX_LISTED_PILOTS]:

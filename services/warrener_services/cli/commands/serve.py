@@ -200,6 +200,6 @@ def agent() -> None:
 
     Example: warrener serve agent
     """
-    from warrener_services.agent.__main__ import prepare_settings, run
+    from warrener_services.gossip.agent import prepare_settings, run
 
     run_service_and_exit("agent", run, prepare_settings(_read_service_settings()))

@@ -148,7 +148,7 @@ def submit_loaded_workflow(
 
     The remaining `options` are passed to `Client.submit`.
     """
-    from warrener.client.resuming import submit_workflow
+    from warrener.local.resuming import submit_workflow
 
     with open_client(workflow.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
         run = submit_workflow(client, workflow, print_stderr, **options)
@@ -250,8 +250,8 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
     """Return the valid workflows of a file, or raise `InvalidWorkflowError` with the problems of all of them."""
     from warrener.client.endpoints.uploads import SubmissionCodeAndValues
     from warrener.client.requests import is_python_workflow
-    from warrener.client.user_code import list_replay_warnings
     from warrener.client.workflow_files import find_python_workflows, load_python_workflow, split_workflow_name
+    from warrener.packaging.user_code import list_replay_warnings
     from warrener_services.cli.input_parsing import read_definition, read_params
 
     attachments = SubmissionCodeAndValues(env=env)

@@ -110,10 +110,10 @@ def _load_target_settings(name: str | None, profile: str | None) -> Settings:
     Raises:
         InvalidRequestError: If `name` is the name of a target other than the configured one.
     """
-    from warrener.client.embedded import apply_target_flags
     from warrener.config.settings import Settings
     from warrener.core.task_queues import LOCAL_TARGET
     from warrener.core.validation_messages import format_name
+    from warrener.local.embedded import apply_target_flags
     from warrener.runtime.logs import configure_logs
 
     configure_logs("error")

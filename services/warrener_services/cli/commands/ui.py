@@ -86,7 +86,7 @@ def ui(
 
 
 def _print_link(login: LoginUrlView) -> None:
-    from warrener.client.ui_links import format_tunnel_hint
+    from warrener.local.ui_links import format_tunnel_hint
 
     print_line(login.url)
     if hint := format_tunnel_hint(login.base_url):

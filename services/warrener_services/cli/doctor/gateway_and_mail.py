@@ -24,8 +24,8 @@ from warrener.core.errors import ConflictError, InvalidSettingsError, WarrenerEr
 from warrener.core.redaction import redact_secrets
 
 if TYPE_CHECKING:
-    from warrener_services.gossip.alerting.routing import AlertRouter
-    from warrener_services.gossip.alerting.smtp import NotificationSendResult
+    from warrener_services.alerts.routing import AlertRouter
+    from warrener_services.alerts.smtp import NotificationSendResult
 
 
 _GATEWAY_SUBJECT = "gateway"
@@ -197,8 +197,8 @@ _MAIL_SUBJECT = "mail"
 
 async def check_mail(settings: Settings) -> list[DoctorFinding]:
     """Check each configured email server as far as is possible without sending an email."""
-    from warrener_services.gossip.alerting.routing import load_alert_router
-    from warrener_services.gossip.alerting.smtp import SmtpSender
+    from warrener_services.alerts.routing import load_alert_router
+    from warrener_services.alerts.smtp import SmtpSender
 
     if not (settings.mail_servers or settings.mail_to or settings.alert_routes or settings.webhook):
         return [

@@ -20,23 +20,10 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
+from warrener.api.descriptions.pilots import format_pilot_totals
 from warrener.api.run_files import RunDirectoryView
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
-from warrener.client.pilots import format_pilot_totals
-from warrener.client.published_files import PublishedFiles, download_results, find_own_upload
-from warrener.client.run_progress import (
-    ProgressCallback,
-    ProgressPrinter,
-    RunFollower,
-    RunProgress,
-    count_progress,
-    format_run_time,
-    format_task_time,
-    get_display_state,
-    list_top_level_tasks,
-)
-from warrener.client.run_summary import RunSummary, summarize_run
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
 from warrener.core.control_characters import shorten_reason, strip_control_characters
@@ -48,6 +35,19 @@ from warrener.core.sizes import format_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.fs.site_layout import SiteLayout
+from warrener.local.published_files import PublishedFiles, download_results, find_own_upload
+from warrener.local.run_progress import (
+    ProgressCallback,
+    ProgressPrinter,
+    RunFollower,
+    RunProgress,
+    count_progress,
+    format_run_time,
+    format_task_time,
+    get_display_state,
+    list_top_level_tasks,
+)
+from warrener.local.run_summary import RunSummary, summarize_run
 from warrener.sdk.encoding import to_readable
 from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (
@@ -340,7 +340,7 @@ def _get_outputs(client: Client, run: RunDetailView) -> dict[str, Json]:
 
 def _format_result(client: Client, run: RunDetailView) -> dict[str, str]:
     """Format the return value of a Python workflow."""
-    from warrener.client.results import load_run_result
+    from warrener.local.results import load_run_result
     from warrener.sdk.encoding import SerializationError
 
     try:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from rich.text import Text
 
-from warrener.client.audit_log import format_audit_action
-from warrener.client.job_locations import format_job, format_partial_output
-from warrener.client.map_progress import format_map_progress, get_active_state
+from warrener.api.descriptions.audit_log import format_audit_action
+from warrener.api.descriptions.job_locations import format_job, format_partial_output
+from warrener.api.descriptions.map_progress import format_map_progress, get_active_state
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.errors import FailureCause

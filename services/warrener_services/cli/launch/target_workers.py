@@ -30,7 +30,6 @@ from typing import TYPE_CHECKING, Any
 
 import structlog
 
-from warrener.client.embedded import apply_target_flags
 from warrener.config.settings import Settings
 from warrener.config.target_address import TARGETS_DIR
 from warrener.core.concurrency import raise_if_cancelled
@@ -45,6 +44,7 @@ from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, NewRunCommand
 from warrener.db.rows.tasks import TaskRow
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
+from warrener.local.embedded import apply_target_flags
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.plugins import PluginError
 from warrener.runtime.readiness import READY_CALLBACK

@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.broker.factory import open_broker
 from warrener.client import state_directory as states
-from warrener.client.embedded import apply_target_flags, resolve_target_settings
 from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import JOB_VARIABLE, load_configuration
@@ -47,6 +46,7 @@ from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
 from warrener.fs.safe_io import close_on_fork
 from warrener.fs.site_layout import SiteLayout
+from warrener.local.embedded import apply_target_flags, resolve_target_settings
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
@@ -456,7 +456,7 @@ class _OnDemandServices:
     async def _flush_alerts(self) -> None:
         name = f"alerts-{secrets.token_hex(8)}"
         if await self._store.read(_has_alerts_to_send):
-            from warrener_services.gossip.alerting.processor import run_alert_processor
+            from warrener_services.alerts.processor import run_alert_processor
 
             async with (
                 open_broker(BROKER, name=name) as broker,
@@ -572,7 +572,7 @@ async def _print_banner_when_ready(
 ) -> None:
     """Wait until the gateway and the workers are ready, then print the gateway's address and the next steps."""
     from warrener.client.async_client import AsyncClient
-    from warrener.client.ui_links import format_link
+    from warrener.local.ui_links import format_link
 
     async with AsyncClient(settings.listen_url, token=settings.token) as client:
         try:

@@ -33,12 +33,8 @@ from urllib.parse import unquote
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.system import sync_filesystem
-from warrener.environments.lifecycle import get_project_marker
 from warrener.files.local_access import LocalAccess
-from warrener.fs.project_roots import current_project
-from warrener.fs.site_layout import SiteLayout
-from warrener.fs.threads import acquire_in_thread, run_in_thread
-from warrener.transfers.base import (
+from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     DirectoryManifest,
     SensorFileStatus,
@@ -46,14 +42,14 @@ from warrener.transfers.base import (
     TransferredFile,
     TransferSourceFile,
 )
-from warrener.transfers.confined_paths import (
+from warrener.files.transfers.confined_paths import (
     ConfinedPath,
     confine_path,
     find_containing_root,
     open_parent_dir,
     open_source,
 )
-from warrener.transfers.directory_listing import (
+from warrener.files.transfers.directory_listing import (
     PLACEHOLDER_NAME,
     DirectoryEntry,
     get_base_dir,
@@ -61,7 +57,11 @@ from warrener.transfers.directory_listing import (
     join_location,
     list_matching_files,
 )
-from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
+from warrener.files.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
+from warrener.fs.project_roots import current_project
+from warrener.fs.site_layout import SiteLayout
+from warrener.fs.threads import acquire_in_thread, run_in_thread
+from warrener.targets.environments.lifecycle import get_project_marker
 
 
 class LocalTransfer(DirectoryCapableTransfer):

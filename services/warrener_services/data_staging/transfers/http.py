@@ -1,4 +1,4 @@
-"""Downloads over HTTP and HTTPS, with the address and redirect checks of `warrener.transfers.http`.
+"""Downloads over HTTP and HTTPS, with the address and redirect checks of `warrener.files.transfers.http`.
 
 The body is stored without decoding, so that sizes and checksums match the source. Retries are left to the scheduler.
 """
@@ -16,9 +16,9 @@ from typing import Self, TypeVar
 import httpx
 
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
-from warrener.transfers.address_checks import Resolver, resolve_host
-from warrener.transfers.base import Transfer, TransferContext, TransferSourceFile
-from warrener.transfers.http import MAX_REDIRECTS, get_redirect_url, parse_url, redact_url, send_checked
+from warrener.files.transfers.address_checks import Resolver, resolve_host
+from warrener.files.transfers.base import Transfer, TransferContext, TransferSourceFile
+from warrener.files.transfers.http import MAX_REDIRECTS, get_redirect_url, parse_url, redact_url, send_checked
 
 T = TypeVar("T")
 

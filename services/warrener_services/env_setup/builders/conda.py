@@ -15,15 +15,15 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
-from warrener.environments.base import (
+from warrener.plugins import require_extra
+from warrener.targets.environments.base import (
     ACTIVATION_SCRIPT,
     EnvironmentBuilder,
     EnvironmentBuildPlan,
     EnvironmentRequest,
 )
-from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
-from warrener.environments.store import get_or_build
-from warrener.plugins import require_extra
+from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost
+from warrener.targets.environments.store import get_or_build
 from warrener_services.env_setup.builders.pip import PipBuilder, hash_local_packages, list_python_packages
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import Any
 import yaml
 from pydantic import BaseModel, ValidationError
 
-from warrener.environments.host import EnvironmentHost, build_failure
+from warrener.targets.environments.host import EnvironmentHost, build_failure
 
 _READ_SCRIPT = r"""
 for path; do

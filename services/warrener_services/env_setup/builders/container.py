@@ -1,6 +1,6 @@
 """The builder for `container`, which chooses the target's engine, pulls the image and resolves its tag to a digest.
 
-Docker and Podman keep images in their own stores (see `warrener.environments.images`). For Apptainer, the environment's
+Docker and Podman keep images in their own stores (see `targets.environments.images`). For Apptainer, the environment's
 directory holds a SIF file, which is created once per digest and removed like any other unused environment.
 """
 
@@ -16,10 +16,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
-from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost, build_failure
-from warrener.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN, ImageReference
-from warrener.environments.images import IMAGE_RECORD, SIF_NAME, format_usage_tag, get_engine_marker, parse_usage_tag
+from warrener.targets.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
+from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost, build_failure
+from warrener.targets.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN, ImageReference
+from warrener.targets.environments.images import (
+    IMAGE_RECORD,
+    SIF_NAME,
+    format_usage_tag,
+    get_engine_marker,
+    parse_usage_tag,
+)
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings

@@ -21,8 +21,13 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, Self
 from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.environments.base import ACTIVATION_SCRIPT, EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
-from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
+from warrener.targets.environments.base import (
+    ACTIVATION_SCRIPT,
+    EnvironmentBuilder,
+    EnvironmentBuildPlan,
+    EnvironmentRequest,
+)
+from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.workflows.spec.software import is_pylock
 
 if TYPE_CHECKING:

@@ -34,8 +34,8 @@ from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import EventSubscriptionRow
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
 from warrener.events.topics import get_display_name
+from warrener.files.transfers.http import RestrictedHttpClient
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
-from warrener.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
 

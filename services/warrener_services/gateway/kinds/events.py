@@ -34,7 +34,7 @@ from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.db.base import Transaction
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
 from warrener.events.topics import format_topic
-from warrener.transfers.http import RestrictedHttpClient
+from warrener.files.transfers.http import RestrictedHttpClient
 from warrener.workflows.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, subscriptions

@@ -16,8 +16,7 @@ from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.timezones import SECOND
 from warrener.db.base import Transaction
 from warrener.db.rows.events import ResultCacheEntryRow, ResultCacheStatsRow
-from warrener.events import result_cache
-from warrener.events.journal import EventJournal
+from warrener.events.journal import EventJournal, find_derived_results, invalidate_results
 from warrener_services.gateway.queries.datasets import get_version
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
@@ -69,11 +68,9 @@ async def invalidate_cache(
         if request.dataset is None:
             rows: Sequence[ResultCacheEntryRow] = journal.rows.results.find(_BATCH_SIZE, after=after, project=project)
         else:
-            rows = result_cache.find_derived_results(
-                journal, get_version(journal.rows, project, request.dataset, request.version)
-            )
+            rows = find_derived_results(journal, get_version(journal.rows, project, request.dataset, request.version))
         has_more = request.dataset is None and len(rows) == _BATCH_SIZE
-        return result_cache.invalidate_results(journal, [*filter(matches, rows)]), rows[-1].key if has_more else None
+        return invalidate_results(journal, [*filter(matches, rows)]), rows[-1].key if has_more else None
 
     after: str | None = ""
     while after is not None:

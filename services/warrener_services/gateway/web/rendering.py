@@ -29,9 +29,9 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
 from warrener.api.admin import count_used_slots
+from warrener.api.descriptions.audit_log import format_audit_action
 from warrener.api.links import API_PREFIX, build_run_path, build_task_path, quote_segment
 from warrener.api.tasks import ReferenceView
-from warrener.client.audit_log import format_audit_action
 from warrener.core.durations import format_duration
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.redaction import redact_urls

@@ -16,6 +16,7 @@ from random import Random
 
 import structlog
 
+from warrener.cache.result_cache import ResultUse, finish_leader, record_uses, release_leader, replace_result_files
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.core.errors import UnavailableError, describe_error
 from warrener.core.ids import RunId
@@ -37,7 +38,6 @@ from warrener.events.journal import (
     delete_expired_results,
     open_journal,
 )
-from warrener.events.result_cache import ResultUse, finish_leader, record_uses, release_leader, replace_result_files
 from warrener.events.target_circuits import close_circuit, grant_probe, record_failure
 from warrener.events.topics import EVENT_WAIT_TYPES
 from warrener.events.wait_conditions import (

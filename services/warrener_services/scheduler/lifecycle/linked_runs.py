@@ -20,14 +20,14 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
+from warrener.cache.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
+from warrener.cache.result_cache import CHANGED_OUTPUTS_REASON
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
-from warrener.events.result_cache import CHANGED_OUTPUTS_REASON
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import hides_shared_files

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
+from warrener.cache.cache_keys import CacheKey
+from warrener.cache.result_cache import ResultUse, find_stale_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import DeferredWaitType, TaskTransition
 from warrener.core.timezones import SECOND
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.cache_keys import CacheKey
-from warrener.events.result_cache import ResultUse, find_stale_reason
 from warrener.events.topics import compute_short_digest, format_task_key
 from warrener.events.wait_conditions import CacheCondition
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT

@@ -10,6 +10,12 @@ from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from warrener.cache.cache_keys import (
+    CacheKey,
+    compute_cache_key,
+    needs_input_digests,
+    render_cached_spec,
+)
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
@@ -17,12 +23,6 @@ from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, Tas
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.cache_keys import (
-    CacheKey,
-    compute_cache_key,
-    needs_input_digests,
-    render_cached_spec,
-)
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.events.wait_conditions import Condition, dump_conditions
 from warrener.scheduling.wait_state import CHECKING_CACHE, INITIAL_WAIT_STATE, LastAwaitRecord

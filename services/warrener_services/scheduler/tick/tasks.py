@@ -6,6 +6,8 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any
 
+from warrener.cache.cache_keys import CacheKey
+from warrener.cache.result_cache import ResultUse
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import (
     TaskFlag,
@@ -19,8 +21,6 @@ from warrener.db.changes import TaskChanges
 from warrener.db.rows.events import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
-from warrener.events.cache_keys import CacheKey
-from warrener.events.result_cache import ResultUse
 from warrener.scheduling.wait_state import LastAwaitRecord
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from warrener.api.descriptions.map_progress import format_map_progress
 from warrener.api.runs import AuditEntryView, RunDetailView, RunProgressView
 from warrener.api.tasks import DependencyView, MapItemsView, TaskDetailView, TaskView
-from warrener.client.map_progress import format_map_progress
 from warrener.core.task_states import TaskState
 from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore

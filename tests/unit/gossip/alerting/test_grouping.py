@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.support.sampling import case_count
 from warrener.db.rows.alerts import AlertRow, NotificationRow
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
-from warrener_services.gossip.alerting.grouping import (
+from warrener_services.alerts.grouping import (
     MAX_LISTED_ALERTS,
     IncidentDigest,
     classify_alerts,
@@ -19,7 +19,7 @@ from warrener_services.gossip.alerting.grouping import (
     get_group_key,
     group_into_notifications,
 )
-from warrener_services.gossip.alerting.routing import AlertDestination, QuietHours
+from warrener_services.alerts.routing import AlertDestination, QuietHours
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 WINDOW = timedelta(minutes=5)

@@ -8,18 +8,18 @@ import pytest
 
 from warrener.core.task_kinds import TaskKind
 from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
-from warrener.membership.tags import QUERY_ONLY_TAG, WorkerGossipTag, format_worker_tag
-from warrener.scheduling.alerts import AlertKind
-from warrener_services.gossip.alerting.health_alerts import (
-    MembershipAlertTracker,
-    OutageAlertTracker,
-    get_monitored_components,
-)
-from warrener_services.gossip.membership_events import (
+from warrener.membership.membership_events import (
     MembershipEvent,
     MembershipEventType,
     MembershipSnapshot,
     apply_membership_change,
+)
+from warrener.membership.tags import QUERY_ONLY_TAG, WorkerGossipTag, format_worker_tag
+from warrener.scheduling.alerts import AlertKind
+from warrener_services.alerts.health_alerts import (
+    MembershipAlertTracker,
+    OutageAlertTracker,
+    get_monitored_components,
 )
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)

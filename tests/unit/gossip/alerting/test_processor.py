@@ -28,11 +28,11 @@ from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
-from warrener_services.gossip.alerting.grouping import IncidentDigest
-from warrener_services.gossip.alerting.processor import AlertProcessor
-from warrener_services.gossip.alerting.routing import load_alert_router
-from warrener_services.gossip.alerting.smtp import NotificationSendResult, SendStatus
+from warrener_services.alerts.channels import NotificationChannels, WebhookSender
+from warrener_services.alerts.grouping import IncidentDigest
+from warrener_services.alerts.processor import AlertProcessor
+from warrener_services.alerts.routing import load_alert_router
+from warrener_services.alerts.smtp import NotificationSendResult, SendStatus
 
 pytestmark = pytest.mark.expensive
 
@@ -352,7 +352,7 @@ def test_flapping_database_is_reported_once_per_window() -> None:
 
 
 def test_long_outage_buffers_each_incident_and_its_resolution_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener_services.gossip.alerting.processor._MAX_BUFFERED_INCIDENTS", 20)
+    monkeypatch.setattr("warrener_services.alerts.processor._MAX_BUFFERED_INCIDENTS", 20)
 
     async def main() -> None:
         testbed = AlertingTestbed()

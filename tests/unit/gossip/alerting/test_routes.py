@@ -15,7 +15,7 @@ from warrener.config.dynamic import set_overrides
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.scheduling.alerts import ALERT_KIND_INFO, OWNER_ALERT_KINDS, Alert, AlertKind, Severity
-from warrener_services.gossip.alerting.routing import (
+from warrener_services.alerts.routing import (
     AlertRoute,
     AlertRouter,
     QuietHours,

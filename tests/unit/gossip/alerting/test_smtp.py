@@ -9,7 +9,7 @@ import pytest
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener_services.gossip.alerting.smtp import (
+from warrener_services.alerts.smtp import (
     NotificationSendResult,
     SendStatus,
     SmtpSender,

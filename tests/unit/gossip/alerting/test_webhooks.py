@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from warrener_services.gossip.alerting.channels import classify_http_status
+from warrener_services.alerts.channels import classify_http_status
 
 
 @pytest.mark.parametrize(

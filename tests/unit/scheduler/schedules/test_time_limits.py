@@ -13,7 +13,7 @@ from warrener.core.ids import RunId
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener_services.gossip.alerting.delay_alerts import DeadlinePredictor
+from warrener_services.alerts.delay_alerts import DeadlinePredictor
 
 HOUR = timedelta(hours=1)
 

@@ -10,7 +10,7 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
-from warrener.environments.base import EnvironmentRequest
+from warrener.targets.environments.base import EnvironmentRequest
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec

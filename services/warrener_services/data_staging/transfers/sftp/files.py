@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, describe_error
+from warrener.files.transfers.base import RETRY_DELAYS_S, TransferredFile, TransferSourceFile
+from warrener.files.transfers.receiver import CHUNK_BYTES, MIN_RESUMABLE_BYTES, verify_transfer
+from warrener.files.transfers.ssh import SshHostToHostCopier, SshLocation
 from warrener.fs.threads import run_in_thread
 from warrener.ssh.client import SshHost
 from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, LoginRequiredError, SshConnectionPool
 from warrener.ssh.session import SshSession
-from warrener.transfers.base import RETRY_DELAYS_S, TransferredFile, TransferSourceFile
-from warrener.transfers.receiver import CHUNK_BYTES, MIN_RESUMABLE_BYTES, verify_transfer
-from warrener.transfers.ssh import SshHostToHostCopier, SshLocation
 
 if TYPE_CHECKING:
     import asyncssh

@@ -24,8 +24,7 @@ from warrener.core.errors import (
     describe_error,
     explain_connection_error,
 )
-from warrener.ssh.connections import SshConnectionPool
-from warrener.transfers.base import (
+from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     DirectoryManifest,
     TransferContext,
@@ -33,15 +32,15 @@ from warrener.transfers.base import (
     TransferredFile,
     TransferSourceFile,
 )
-from warrener.transfers.directory_listing import (
+from warrener.files.transfers.directory_listing import (
     PLACEHOLDER_NAME,
     DirectoryEntry,
     get_base_dir,
     get_entry_kind,
     list_matching_files,
 )
-from warrener.transfers.receiver import build_no_space_error
-from warrener.transfers.ssh import (
+from warrener.files.transfers.receiver import build_no_space_error
+from warrener.files.transfers.ssh import (
     DIRECT_COPIERS,
     AllowedSshDirectory,
     SshLocation,
@@ -50,6 +49,7 @@ from warrener.transfers.ssh import (
     normalize_ssh_url,
     resolve_location,
 )
+from warrener.ssh.connections import SshConnectionPool
 from warrener_services.data_staging.transfers.sftp.files import (
     ResumableSftpFile,
     SftpUpload,

@@ -13,11 +13,11 @@ from typing import Annotated, Any, Literal
 from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import RedirectResponse
 
+from warrener.api.descriptions.pilots import format_pilot_totals
 from warrener.api.links import build_run_path
 from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import TaskDetailView
-from warrener.client.pilots import format_pilot_totals
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState

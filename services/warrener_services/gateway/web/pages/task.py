@@ -9,9 +9,9 @@ from datetime import datetime
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import RedirectResponse
 
+from warrener.api.descriptions.job_locations import format_job
 from warrener.api.links import build_task_path
 from warrener.api.tasks import TaskDetailView
-from warrener.client.job_locations import format_job
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json

@@ -16,12 +16,12 @@ from __future__ import annotations
 from datetime import timedelta
 from functools import partial
 
+from warrener.cache.result_cache import FORCED_REASON, find_miss_reason
 from warrener.core.ids import TaskRef, get_run_shard
 from warrener.core.json_utils import dump_json
 from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.db.rows.events import ResultCacheEntryRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
 from warrener.events.journal import EventJournal
-from warrener.events.result_cache import FORCED_REASON, find_miss_reason
 from warrener.events.topics import CACHE_TOPIC, format_wait_name
 from warrener.events.wait_conditions import (
     CacheCondition,

@@ -1,0 +1,205 @@
+"""HTTP requests to URLs that users supply, restricted to the addresses that `address_checks` allows.
+
+`RestrictedHttpClient` sends single requests for sensors, webhooks and HTTP jobs. The HTTP transfer is built from the
+same functions.
+
+Up to five redirects are followed. The address of each one is checked again, and a redirect from HTTPS to HTTP is
+rejected. Proxy settings from the environment are ignored, because a proxy would resolve the name again without the
+check.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Iterable, Mapping
+from contextlib import aclosing
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple
+
+from warrener.core.errors import (
+    FailureCause,
+    TargetDownError,
+    TaskFailedError,
+    describe_error,
+    explain_connection_error,
+)
+from warrener.files.transfers.address_checks import Resolver, resolve_allowed_addresses, resolve_host
+
+if TYPE_CHECKING:
+    import httpx
+
+MAX_REDIRECTS = 5
+DEFAULT_PORTS = {"http": 80, "https": 443}
+
+
+async def send_checked(
+    client: httpx.AsyncClient,
+    method: str,
+    url: httpx.URL,
+    allowed: frozenset[str],
+    resolve: Resolver = resolve_host,
+    *,
+    body: bytes | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> httpx.Response:
+    """Send a request to each allowed address of its host until one connects, and return the open response."""
+    import httpx
+
+    last_error: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
+    request_headers = {
+        **(headers or {}),
+        "Host": url.netloc.decode(),
+        "Accept-Encoding": "identity",
+        "User-Agent": "warrener",
+    }
+    for address in await resolve_allowed_addresses(url.host, url.port or DEFAULT_PORTS[url.scheme], allowed, resolve):
+        request = client.build_request(
+            method,
+            url.copy_with(host=address),
+            content=body,
+            headers=request_headers,
+            extensions={"sni_hostname": url.host},
+        )
+        try:
+            return await client.send(request, stream=True, follow_redirects=False)
+        except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+            last_error = error
+    raise last_error
+
+
+def redact_url(url: httpx.URL) -> str:
+    """Format a URL for messages. The query is omitted, because it may contain a signature."""
+    return f"{url.copy_with(query=None, fragment=None)}{'?…' if url.query else ''}"
+
+
+def parse_url(text: str) -> httpx.URL:
+    """Parse and validate an HTTP or HTTPS URL. Raises `TaskFailedError` with the cause `REJECTED` if it is invalid."""
+    import httpx
+
+    try:
+        url = httpx.URL(text)
+        _ = url.host  # An invalid IDNA name (`xn--`) is only detected when the host is accessed.
+    except (httpx.InvalidURL, ValueError) as error:
+        raise TaskFailedError(
+            FailureCause.REJECTED, f"{text[:200]!r} is not a URL; write it as https://host/path"
+        ) from error
+    if url.userinfo:
+        raise TaskFailedError(
+            FailureCause.REJECTED,
+            f"the URL for {url.host} contains a user or password; remove it, "
+            "because workflows are stored and displayed",
+        )
+    if url.scheme not in DEFAULT_PORTS or not url.host:
+        raise TaskFailedError(FailureCause.REJECTED, f"{redact_url(url)} is not an http: or https: URL with a host")
+    if url.port is not None and url.port not in range(2**16):
+        raise TaskFailedError(FailureCause.REJECTED, f"the URL for {url.host} has an invalid port (maximum: 65535)")
+    return url
+
+
+def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_url: httpx.URL) -> httpx.URL:
+    """Return the redirect target of a non-200 response. Raises `TaskFailedError` if it has no acceptable one."""
+    import httpx
+
+    if not response.has_redirect_location:
+        status = f"{response.status_code} {response.reason_phrase}".strip()
+        suffix = "" if current_url == original_url else f" (after a redirect to {redact_url(current_url)})"
+        raise TaskFailedError(
+            FailureCause.STAGE, f"cannot stage {redact_url(original_url)}: the server answered HTTP {status}{suffix}"
+        )
+    try:
+        next_url = current_url.join(response.headers["Location"])
+    except httpx.InvalidURL as error:
+        raise TaskFailedError(FailureCause.STAGE, f"{redact_url(current_url)} redirects to an invalid URL") from error
+    if current_url.scheme == "https" and next_url.scheme == "http":
+        raise TaskFailedError(
+            FailureCause.REJECTED,
+            f"{redact_url(current_url)} redirects from https to insecure http: {redact_url(next_url)}",
+        )
+    return parse_url(str(next_url))
+
+
+REQUEST_TIMEOUT_S = 15.0
+_RETRYABLE_STATUSES = frozenset({408, 425, 429})
+
+
+class HttpResponse(NamedTuple):
+    """An HTTP response with the first part of its body."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+
+    @property
+    def is_success(self) -> bool:
+        import httpx
+
+        return httpx.codes.is_success(self.status)
+
+
+class RestrictedHttpClient:
+    """An HTTP client for user-supplied URLs, which connects only to public addresses and allowed hosts.
+
+    `allowed` lists the hosts that may have private addresses, in the format of `WARRENER_STAGE_HOSTS`.
+    """
+
+    def __init__(self, allowed: Iterable[str] = ()) -> None:
+        self.allowed = frozenset(host.lower() for host in allowed)
+
+    async def check_url(self, address: str) -> None:
+        """Raise `TaskFailedError` if a URL is invalid, or if its host is not allowed or cannot be resolved."""
+        url = parse_url(address)
+        await resolve_allowed_addresses(url.host, url.port or DEFAULT_PORTS[url.scheme], self.allowed)
+
+    async def request(
+        self,
+        method: str,
+        address: str,
+        *,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        max_bytes: int = 0,
+    ) -> HttpResponse:
+        """Send a request, and read at most `max_bytes` of the response body.
+
+        Redirects are followed only for a GET request without custom headers.
+
+        Raises:
+            TaskFailedError: If the URL is invalid or not allowed. The cause is `REJECTED`.
+            TargetDownError: If the server is unreachable, too slow or overloaded, or returns a server error.
+        """
+        import httpx
+
+        url = current_url = parse_url(address)
+        try:
+            async with (
+                asyncio.timeout(REQUEST_TIMEOUT_S),
+                httpx.AsyncClient(verify=self._tls, timeout=REQUEST_TIMEOUT_S, trust_env=False) as client,
+            ):
+                for _ in range(MAX_REDIRECTS + 1):
+                    async with aclosing(
+                        await send_checked(client, method, current_url, self.allowed, body=body, headers=headers)
+                    ) as response:
+                        if not response.has_redirect_location or method != "GET" or headers:
+                            return await _read_response(response, max_bytes)
+                        current_url = get_redirect_url(response, current_url, url)
+        except TaskFailedError as error:
+            raise error if error.cause is FailureCause.REJECTED else TargetDownError(f"{url.host}: {error}") from None
+        except (TimeoutError, httpx.TimeoutException) as error:
+            raise TargetDownError(f"{url.host} did not respond within {REQUEST_TIMEOUT_S:g} s") from error
+        except httpx.HTTPError as error:
+            raise TargetDownError(
+                f"{url.host} cannot be reached: {explain_connection_error(describe_error(error))}"
+            ) from error
+        raise TaskFailedError(FailureCause.REJECTED, f"{redact_url(url)} redirects more than {MAX_REDIRECTS} times")
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        return ssl.create_default_context()
+
+
+async def _read_response(response: httpx.Response, max_bytes: int) -> HttpResponse:
+    if response.is_server_error or response.status_code in _RETRYABLE_STATUSES:
+        raise TargetDownError(f"the server answered HTTP {response.status_code}")
+    body = await anext(response.aiter_raw(max_bytes), b"") if max_bytes else b""
+    return HttpResponse(response.status_code, response.headers, body)

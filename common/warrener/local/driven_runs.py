@@ -1,0 +1,203 @@
+"""The loop of a program that supplies the tasks of a run, such as Snakemake or one that uses `warrener.Executor`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice, takewhile
+from typing import Any, Literal
+
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
+from warrener.api.runs import MAX_TASKS_PER_DRIVE
+from warrener.api.tasks import TaskView
+from warrener.client.sync_client import Client
+from warrener.core.errors import ConflictError, InvalidWorkflowError, UnavailableError, WarrenerError
+from warrener.core.json_utils import Json
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.local.embedded import Connection
+
+RETRY_DELAY_S = 3.0
+_MAX_RENEWAL_INTERVAL_S = 15.0
+
+RunResult = Literal["succeeded", "failed", "cancelled"]
+
+
+class DrivenRun:
+    """Starts, drives and ends a run. Its methods raise `WarrenerError`, and only one thread may call them at a time.
+
+    Args:
+        connection: The connection to the server.
+        header: The workflow's fields, apart from its tasks.
+        driver: The name of the task that stands for the program.
+        lease_s: How long the server waits for `poll` before it considers the program dead, and ends the run.
+        warn: Shows a message to the user.
+        pilots_option: How the user turns pilots on. A run with many short jobs suggests that.
+        **options: Further arguments for `Client.submit`.
+
+    Attributes:
+        id: The ID of the run.
+    """
+
+    def __init__(
+        self, connection: Connection, header: Mapping[str, Json], *,
+        driver: str, lease_s: float, warn: Callable[[str], object], pilots_option: str, **options: Any,
+    ) -> None:  # fmt: skip
+        self._client, self._driver_name, self._lease_s, self._warn = connection.client, driver, lease_s, warn
+        definition = {**header, "tasks": {driver: {"driver": {}, "lease": lease_s}}}
+        self.id = self._client.submit(definition, target=connection.target, **options).id
+        connection.keep_running(self.id)  # If the program is killed, an embedded server must still end the run.
+        self._unsent: dict[str, tuple[Json, Json]] = {}
+        """The fields and the code of each task that the run is not known to have."""
+        self._active, self._to_cancel = set[str](), set[str]()
+        self._ends: dict[str, TaskView | str] = {}
+        self._driver: TaskView | None = None
+        self._cursor: str | None = None
+        self._retry_at_s = 0.0
+        self._renewed_at_s = time.time()  # The monotonic clock stops while a laptop sleeps, but the lease does not.
+        self._warnings: set[str] = set()
+        self._pilot_hint = format_pilot_hint(pilots_option) if connection.suggests_pilots else ""
+        self._short_jobs = 0
+
+    def add(self, tasks: Mapping[str, Json], code: Json = None) -> None:
+        """Let the next `poll` send some tasks. `code` replaces that of the workflow."""
+        self._unsent |= {name: (fields, code) for name, fields in tasks.items()}
+        self._active.update(tasks)
+
+    def cancel(self, names: Iterable[str]) -> None:
+        """Let the next `poll` cancel some tasks. Their ends are not returned."""
+        for name in self._active.intersection(names):
+            self._active.remove(name)
+            self._unsent.pop(name, None)
+            self._to_cancel.add(name)  # It may have arrived, even if its request has failed.
+
+    def poll(self) -> dict[str, TaskView | str]:
+        """Send new tasks, renew the lease and collect results. During an outage, that is left to later calls.
+
+        Returns:
+            Each task that has ended since the last call, or the reason why the run has not accepted it.
+        """
+        if time.monotonic() >= self._retry_at_s:
+            try:
+                self._read_changes()
+                self._drive()
+            except UnavailableError as error:
+                self._retry_at_s = time.monotonic() + RETRY_DELAY_S
+                self._warn_once(f"Waiting for the Warrener server: {error}")
+        ends, self._ends = self._ends, {}
+        return ends
+
+    def finish(self, result: RunResult, reason: str) -> str:
+        """End the run, wait until its jobs have stopped, and return its state. An outage may last for one lease."""
+        deadline_s = time.monotonic() + self._lease_s
+        while True:
+            try:
+                with suppress(ConflictError):  # The run has already ended.
+                    if result == "cancelled" or not self._report_result(result, reason):
+                        self._client.cancel(self.id, reason=reason)
+                return wait_for_end(self._client, self.id, self._warn_once)
+            except UnavailableError as error:
+                if time.monotonic() >= deadline_s:
+                    raise
+                self._warn_once(f"Waiting for the Warrener server to end run {self.id} (Ctrl-C gives up): {error}")
+                time.sleep(RETRY_DELAY_S)
+
+    def _report_result(self, result: Literal["succeeded", "failed"], reason: str) -> bool:
+        """Report the program's result, and return whether the driver task was there to take it."""
+        try:
+            self._client.drive(self.id, result=result, reason=reason)
+        except ConflictError:
+            return False
+        return True
+
+    def _read_changes(self) -> None:
+        after, cursor = None, None
+        while True:
+            try:
+                page = self._client.list_tasks(self.id, since=self._cursor, after=after, limit=MAX_PAGE_SIZE)
+            except ConflictError as error:
+                raise WarrenerError("the database was restored from a backup; start the program again") from error
+            for task in page.tasks:
+                self._unsent.pop(task.name, None)
+                if task.name == self._driver_name:
+                    self._driver = task
+                elif task.state in FINAL_TASK_STATES and task.name in self._active:
+                    self._end_task(task.name, task)
+            after, cursor = page.next, cursor or page.changed
+            if after is None:
+                self._cursor = cursor
+                return
+
+    def _drive(self) -> None:
+        driver = self._driver
+        if driver is None and self._client.has_finished(self.id):
+            raise WarrenerError(f"run {self.id} ended before it could start; see `warrener status {self.id}`")
+        if driver is None or driver.state is TaskState.WAITING:
+            if time.time() - self._renewed_at_s > _MAX_RENEWAL_INTERVAL_S:
+                self._warn_once(f"Run {self.id} has not started yet; see `warrener why {self.id}`.")
+        elif driver.state in FINAL_TASK_STATES:
+            for name in [*self._unsent]:
+                reason = driver.message or driver.state
+                self._end_task(name, f"Run {self.id} accepts no more jobs ({reason}). Start the program again.")
+        elif self._unsent or self._to_cancel:
+            while self._unsent or self._to_cancel:
+                self._send(self._list_batch())
+        elif abs(time.time() - self._renewed_at_s) > min(self._lease_s / 4, _MAX_RENEWAL_INTERVAL_S):
+            self._send([])
+            self._warn_of_stuck_tasks()
+
+    def _list_batch(self) -> list[str]:
+        names = [*islice(self._unsent, MAX_TASKS_PER_DRIVE)]
+        return [*takewhile(lambda name: self._unsent[name][1] == self._unsent[names[0]][1], names)]
+
+    def _send(self, names: Sequence[str]) -> None:
+        """Renew the lease and send tasks. A rejected batch is split, so that only the offending jobs fail."""
+        tasks, code = {name: self._unsent[name][0] for name in names}, self._unsent[names[0]][1] if names else None
+        cancel = [*islice(self._to_cancel, MAX_TASKS_PER_DRIVE)]
+        try:
+            response = self._client.drive(self.id, tasks, code=code, cancel=cancel)
+        except (InvalidWorkflowError, ConflictError) as error:
+            if len(names) > 1 and isinstance(error, InvalidWorkflowError):
+                self._send(names[: len(names) // 2])
+                self._send(names[len(names) // 2 :])
+            elif not names:  # The run has ended, or is being cancelled.
+                self._to_cancel.clear()
+            else:
+                for name in names:
+                    self._end_task(name, f"Warrener rejected the job: {error}")
+            return
+        self._renewed_at_s = time.time()
+        if response.pending:  # The tasks may yet be rejected, so they are sent again unless they appear in the run.
+            raise UnavailableError("its scheduler is busy or not running")
+        self._to_cancel.difference_update(cancel)
+        for name in names:
+            del self._unsent[name]
+
+    def _end_task(self, name: str, end: TaskView | str) -> None:
+        self._unsent.pop(name, None)
+        self._active.remove(name)
+        self._ends[name] = end
+        if self._pilot_hint and not isinstance(end, str) and is_short_job(end):
+            self._short_jobs += 1
+            if self._short_jobs == MIN_SHORT_JOBS:
+                self._warn(self._pilot_hint)
+
+    def _warn_of_stuck_tasks(self) -> None:
+        for task in self._client.list_tasks(self.id, state=[TaskState.READY], limit=5, wait_reason=True).tasks:
+            if task.wait_reason is not None and task.wait_reason.is_stuck:
+                self._warn_once(f"Task {task.name} cannot start. {task.wait_reason.explanation}", key=task.name)
+
+    def _warn_once(self, message: str, *, key: str = "") -> None:
+        if (key or message) not in self._warnings:
+            self._warnings.add(key or message)
+            self._warn(message)
+
+
+def wait_for_end(client: Client, run: str, warn: Callable[[str], object]) -> str:
+    """Wait until a run has ended, and return its state."""
+    if not client.has_finished(run, wait_s=20):
+        warn(f"Still waiting for the jobs of run {run} to stop; see `warrener why {run}`.")
+        while not client.has_finished(run, wait_s=20):
+            pass
+    return client.get_status(run, tasks=False).state

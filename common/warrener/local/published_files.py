@@ -1,0 +1,148 @@
+"""Lists the files that a run has delivered with `publish`, and delivers those for a directory on this host."""
+
+from __future__ import annotations
+
+import posixpath
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir
+from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_states import TaskState
+
+if TYPE_CHECKING:
+    from warrener.api.runs import RunDetailView
+    from warrener.api.workflows import WorkflowDetailView
+    from warrener.client.sync_client import Client
+
+
+class PublishedFiles(NamedTuple):
+    """The results of a run.
+
+    Attributes:
+        directory: The absolute path or the URL of the directory that they were delivered to.
+        paths: The absolute paths or URLs of the files, sorted. Files that were already up to date are included.
+        omitted: The number of further files. Only about the first thousand are listed.
+        leftovers: The first few files in the directory that `publish` matches, but that the run did not produce.
+        leftover_count: The number of all such files.
+        warnings: What the user must know about a delivery by this client.
+    """
+
+    directory: str
+    paths: list[str]
+    omitted: int
+    leftovers: list[str]
+    leftover_count: int
+    warnings: Sequence[str] = ()
+
+
+def list_published_files(
+    client: Client, run: str, download: Callable[[], PublishedFiles] | None = None
+) -> PublishedFiles | None:
+    """Return the files that a run has published, or None if it has no `publish` or has not got that far.
+
+    Args:
+        client: The connection to the server.
+        run: The ID of the run.
+        download: Publishes the results if the workers have left that to the client. Without it, there are none.
+    """
+    try:
+        task = client.get_task(run, PUBLISH_TASK_NAME)
+    except NotFoundError:
+        return None
+    if task.state != TaskState.SUCCEEDED or not isinstance(task.output, dict):
+        return None
+    if "directory" not in task.output:
+        return download() if download and "result_list" in task.output else None
+    directory = task.output["directory"]
+    paths = [posixpath.join(directory, file["path"]) for file in task.output["files"]]
+    leftovers = [posixpath.join(directory, name) for name in task.output.get("leftovers", ())]
+    return PublishedFiles(
+        directory, paths, task.output.get("omitted", 0), leftovers, task.output.get("leftover_count", 0)
+    )
+
+
+def download_results(
+    client: Client, directory: Path | None, notify: Callable[[str], None], run: RunDetailView
+) -> PublishedFiles:
+    """Publish the results of a run whose files were uploaded, by the same rules as a worker that shares the directory.
+
+    Args:
+        client: The connection to the server.
+        directory: The workflow's directory. With None, nothing is downloaded, and a warning says how to do that.
+        notify: Receives messages about the progress.
+        run: A run whose publish task has succeeded.
+
+    Raises:
+        ConflictError: If the results cannot be downloaded or written.
+    """
+    if directory is None:
+        warning = (
+            f"the results were not downloaded; the run's owner gets them with `warrener status {run.id} --watch` in "
+            "the directory from which it was submitted, and anyone with `warrener runs download`"
+        )
+        return PublishedFiles("", [], 0, [], 0, [warning])
+    try:
+        if not (directory / STATE_DIR_NAME).exists():
+            create_state_dir(directory / STATE_DIR_NAME)
+        with tempfile.TemporaryDirectory(prefix="download-", dir=directory / STATE_DIR_NAME) as scratch:
+            return _deliver(client, run.id, directory.resolve(), Path(scratch), notify)
+    except (OSError, TaskFailedError, NotFoundError, InvalidSettingsError) as error:
+        raise ConflictError(
+            f"the results of run {run.id} cannot be published in {directory}: {error}; "
+            f"to try again: warrener status {run.id} --watch"
+        ) from error
+
+
+def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: Callable[[str], None]) -> PublishedFiles:
+    from warrener.client.endpoints.uploads import TransferProgress
+    from warrener.core.shell_and_paths import normalize_path
+    from warrener.files.delivery import ContentNeededError, open_delivery
+    from warrener.files.directory_store import DigestMismatchError, DirectoryStore
+    from warrener.files.local_access import LocalAccess
+    from warrener.files.manifest import is_inner_path
+    from warrener.packaging.uploads import get_digest_cache
+    from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches
+
+    client.download_file(run, RESULT_LIST, download := scratch / "download")
+    results, store = ResultList.from_bytes(download.read_bytes()), DirectoryStore(scratch, get_digest_cache())
+    if (to := normalize_path(results.to) or ".") != "." and not is_inner_path(to):
+        raise OSError(f"{to[:200]!r} is outside that directory")
+    while True:
+        try:
+            with open_delivery(destination := directory / to, store, directory) as delivery:
+                delivery.place(results.entries, results.run)
+            break
+        except ContentNeededError as error:
+            needed = {entry.digest: entry for entry in error.entries}
+        progress = TransferProgress("Downloading", needed.values(), 0, notify)
+        for digest, entry in needed.items():
+            client.download_file(run, results.locations[digest], download)
+            try:
+                store.adopt(digest, download)
+            except DigestMismatchError:
+                raise OSError(f"{entry.path} has been replaced among the run's files") from None
+            progress.add(entry.size_bytes)
+    backups = {name: str(path) for name, path in delivery.backups.items()}
+    others = list_matches(destination, results.run.patterns, LocalAccess(trusts_workflows=True))
+    result = PublishResult(
+        str(destination), results.entries, delivery.changed, delivery.removed, backups, delivery.superseded, others
+    )
+    paths, leftovers = [str(destination / entry.path) for entry in result.list_files()], result.list_leftovers()
+    shown = [str(destination / name) for name in leftovers[:5]]
+    return PublishedFiles(str(destination), paths, 0, shown, len(leftovers), result.list_warnings())
+
+
+def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | None:
+    """Return the workflow of a run if this user has uploaded its files from the current directory, or one below it.
+
+    Nobody else may choose a directory that this client reads or writes.
+    """
+    if run.parent or (client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by)):
+        return None
+    view = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
+    uploaded = view.code.get("directory")
+    return view if uploaded and Path(uploaded).is_relative_to(Path.cwd()) and Path(uploaded).is_dir() else None

@@ -1,0 +1,419 @@
+"""Decides whether a command starts a new run or continues an earlier one, and stops abandoned runs.
+
+The server holds what is needed to find a run again. A run has one tag for the workflow's directory, and one for its
+*work*: the definition, which includes the digest of the code, and the parameters. Its idempotency key adds the ID of
+the previous run of the same work. Identical commands therefore compute the same key, even on different hosts, and the
+server creates one run for them. The server also checks whether the files that a run has read have changed.
+
+The server cannot know whether a command is still alive, so that one fact is local. While a command follows a run, it
+holds a shared lock on an empty file that is named after the run's key. The kernel releases the lock however the command
+ends, and the file is removed once the run's end has been seen. This gives three cases for an unfinished run:
+
+    the file is locked      a live command follows the run
+    the file is not locked  the run is abandoned, because its commands were interrupted or killed
+    there is no file        the run is detached, or was started on another host
+
+Ctrl-C releases the command's lock and then stops the abandoned runs of the directory. Every command does the same
+before it starts a run. Stopping a run is a cancellation with `INTERRUPTED` as its reason, and resuming is a rerun.
+For a Python workflow, that starts a linked run, which gets the key and the tags that a new run would get.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import json
+import os
+import secrets
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+from pathlib import Path
+from typing import Any, Self
+
+from warrener.api.runs import RunDetailView, RunView
+from warrener.client.gateway_address import get_default_owner
+from warrener.client.state_directory import STATE_DIR_NAME
+from warrener.client.sync_client import Client, Run
+from warrener.client.workflow_files import LoadedWorkflow, has_driver
+from warrener.core.errors import ConflictError, WarrenerError
+from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
+from warrener.core.shell_and_paths import is_url
+from warrener.core.task_queues import LOCAL_TARGET
+from warrener.fs.safe_io import close_on_fork
+from warrener.local.published_files import list_published_files
+from warrener.local.run_progress import RunFollower
+from warrener.messages.base import MAX_PARALLEL
+from warrener.workflows.sources import find_publish_url
+
+_UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
+
+
+def submit_workflow(client: Client, workflow: LoadedWorkflow, notify: Callable[[str], None], **options: Any) -> Run:
+    """Upload what a workflow needs, and submit a run. The `options` are those of `Client.submit`."""
+    definition = client.upload_workflow(workflow, project=options.get("project"), on_progress=notify)
+    return client.submit(definition, workflow.params, **options)
+
+
+def is_interrupted(run: RunDetailView) -> bool:
+    """Return whether a run was cancelled only because no command followed it any longer."""
+    return run.state == RunState.CANCELLED and bool(run.interruption)
+
+
+class Follower(Enum):
+    """Who follows a run, according to its lock file."""
+
+    LIVE = auto()
+    GONE = auto()
+    UNKNOWN = auto()
+
+
+class FollowerLocks:
+    """The lock files of the runs of one workflow directory. An instance holds at most one of the locks.
+
+    With `is_own_state`, the state directory belongs to the workflow's project, and all of its files are covered. Those
+    with another prefix may have been copied along with the project, and their runs would publish to its earlier place.
+    """
+
+    def __init__(self, directory: Path, prefix: str, *, is_own_state: bool) -> None:
+        self._directory = directory
+        self._mutex, self._pattern = ("all.mutex", "*-*") if is_own_state else (f"{prefix}.mutex", f"{prefix}-*")
+        self._held = ExitStack()
+
+    @contextmanager
+    def exclusive(self) -> Iterator[None]:
+        """Keep other commands from testing or taking these locks, and so from starting or stopping runs."""
+        with self._open(self._mutex) as descriptor:
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            yield
+
+    def hold(self, key: str) -> None:
+        """Mark the run with this key as followed by this command."""
+        self.release()
+        fcntl.flock(self._held.enter_context(self._open(key)), fcntl.LOCK_SH)
+
+    def release(self) -> None:
+        self._held.close()
+
+    def remove(self, key: str) -> None:
+        with suppress(OSError):
+            (self._directory / key).unlink()
+
+    def get_follower(self, key: str) -> Follower:
+        try:
+            descriptor = os.open(self._directory / key, os.O_RDWR)
+        except FileNotFoundError:
+            return Follower.UNKNOWN
+        with close_on_fork(descriptor):
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return Follower.LIVE
+        return Follower.GONE
+
+    def list_unlocked(self) -> list[str]:
+        """Return the keys of the runs whose commands have ended without seeing the end of the run."""
+        keys = (path.name for path in self._directory.glob(self._pattern))
+        return [key for key in keys if self.get_follower(key) is Follower.GONE]
+
+    @contextmanager
+    def _open(self, name: str) -> Iterator[int]:
+        try:
+            self._directory.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            self._directory.mkdir(exist_ok=True)
+            descriptor = os.open(self._directory / name, os.O_RDWR | os.O_CREAT, 0o600)
+        except OSError as error:
+            raise WarrenerError(
+                f"cannot write to {self._directory}: {error.strerror}; correct that, "
+                "or choose another state directory with WARRENER_STATE"
+            ) from error
+        with close_on_fork(descriptor):
+            yield descriptor
+
+
+def _digest(*values: object) -> str:
+    return hashlib.blake2b(json.dumps(values, sort_keys=True, default=str).encode(), digest_size=8).hexdigest()
+
+
+@dataclass(frozen=True)
+class StartedRun:
+    """The run that does a command's work. `is_new` is false if an earlier run is being continued."""
+
+    id: str
+    key: str
+    is_new: bool
+
+
+class RunStarter:
+    """Starts, resumes and stops the run of one command."""
+
+    def __init__(
+        self,
+        follower: RunFollower,
+        workflow: LoadedWorkflow,
+        state_dir: Path,
+        options: Mapping[str, Any],
+        *,
+        is_target_chosen: bool = False,
+        target_description: str = "",
+        supply_env: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        """Create a starter.
+
+        Args:
+            follower: Provides the client, and receives the messages for the user.
+            workflow: The workflow with its parameters.
+            state_dir: The local directory in which the lock files are kept.
+            options: Further arguments for `Client.submit`.
+            is_target_chosen: Whether the user has asked for the `target` in `options`.
+            target_description: What messages call that target, instead of its name.
+            supply_env: Gives a run this command's variables, if the server has lost its own.
+        """
+        self._supply_env = supply_env
+        self._is_target_chosen, self._target_description = is_target_chosen, target_description
+        self._follower, self._client, self._workflow, self._options = follower, follower.client, workflow, options
+        self._identity = self._client.get_identity() if self._client.has_api_token else None
+        self._owner = options.get("owner") or (self._identity.user if self._identity else get_default_owner())
+        self._place = _digest(self._owner, workflow.directory.resolve())
+        self._work = _digest(
+            self._place,
+            workflow.definition.digest,
+            workflow.params,
+            options.get("logical_time"),
+            bool(options.get("check_inputs")),
+            options.get("project") or (self._identity and self._identity.project),
+        )
+        project = state_dir.parent.resolve()
+        is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
+        self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
+        self._nonce = secrets.token_hex(8)
+        self._run: RunView | Run | None = None
+        """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._locks.release()
+
+    def start(self, *, jobs: int | None = None, force: bool = False, detach: bool = False) -> StartedRun:
+        """Continue the latest run of the same work if that is safe, and otherwise submit a new run.
+
+        The method can be repeated if the server was unavailable.
+
+        Args:
+            jobs: The maximum number of tasks that are active at once.
+            force: Whether to submit a new run that does not use the cache, in any case.
+            detach: Whether the run is to continue without this command.
+        """
+        force = force or bool(self._options.get("check_inputs"))
+        if destination := find_publish_url(self._workflow.definition, self._workflow.params):
+            from warrener.local.publish_bucket import check_publish_bucket
+
+            check_publish_bucket(destination)
+        with self._locks.exclusive():
+            self._locks.release()
+            previous = self._find_latest(f"work:{self._work}")
+            while True:
+                is_own = previous is not None and previous.key.endswith(self._nonce)
+                if previous is not None and (is_own or not force) and self._can_continue(previous):
+                    if not (obstacle := self._find_obstacle(previous) or self._stop_if_changed(previous)):
+                        try:
+                            return self._continue(previous, jobs, detach=detach)
+                        except ConflictError as error:
+                            self._locks.release()
+                            self._client.check_inputs(previous.id)  # If that is impossible, keep the run for later.
+                            obstacle = str(error)
+                    self._follower.notify(
+                        f"Run {previous.id} is not resumed, because {obstacle}. Cached results are reused."
+                    )
+                self._retire_abandoned()
+                key = self._build_key(self._nonce if force else previous.id if previous else "first")
+                if (run := self._submit(key, jobs, force=force, detach=detach)).new:
+                    return StartedRun(run.id, key, is_new=True)
+                # An identical command on another host was faster. The lock file is not this command's to keep.
+                self._locks.release()
+                self._locks.remove(key)
+                previous, force = self._client.get_status(run.id, max_tasks=0), False
+
+    def finish(self, run: StartedRun) -> None:
+        """Record that the end of a run has been seen, so that the same command starts a new run."""
+        self._locks.remove(run.key)
+
+    def stop(self, notify: Callable[[str], None]) -> None:
+        """Stop following, and stop the run unless it is detached or another command follows it.
+
+        Args:
+            notify: Receives the messages for the user. It must not fail, because the terminal may be gone.
+        """
+        run = self._run
+        try:
+            with self._locks.exclusive():
+                self._locks.release()
+                follower = Follower.GONE if run is None else self._locks.get_follower(run.key)
+                stopping = self._cancel_abandoned()
+            if stopping:
+                notify("Stopping the running tasks. Press Ctrl-C again to exit at once.")
+            for other in stopping:
+                self._wait_for_end(other.id)
+                with self._locks.exclusive():
+                    if self._locks.get_follower(other.key) is Follower.GONE and self._is_interrupted(other):
+                        self._locks.remove(other.key)
+        except WarrenerError:
+            notify("The server is unavailable, so tasks may still be running. Repeat the command to resume the run.")
+            return
+        if run is None or follower is Follower.GONE:
+            notify(f"{f'Run {run.id} was interrupted' if run else 'Interrupted'}. Repeat the command to resume.")
+        else:
+            reason = "another command is following it" if follower is Follower.LIVE else "it was started separately"
+            notify(f"Run {run.id} continues, because {reason}. To stop it: warrener cancel {run.id}")
+
+    def _build_key(self, suffix: str) -> str:
+        return f"{self._place}-{self._work}-{suffix}"
+
+    def _wait_for_end(self, run: str) -> RunDetailView:
+        self._supply_env(run)  # Its `finally` tasks may still have to start.
+        return self._client.get_run(run).wait()
+
+    def _describe_target(self, name: str | None) -> str:
+        description = self._target_description if name == self._options.get("target") else ""
+        return "" if name in (None, LOCAL_TARGET) else f" on {description or name}"
+
+    def _is_interrupted(self, run: RunView) -> bool:
+        return is_interrupted(self._client.get_status(run.id, max_tasks=0))
+
+    def _list_runs(self, tag: str, states: Sequence[str] = (), limit: int = 1) -> list[RunView]:
+        project = self._options.get("project")
+        runs = self._client.list_runs(tags=[tag], state=states, limit=limit, project=project).runs
+        # Any member of the project can put these tags on a run.
+        return [run for run in runs if self._identity is None or self._identity.user in (run.owner, run.submitted_by)]
+
+    def _find_latest(self, tag: str) -> RunDetailView | None:
+        return next((self._client.get_status(run.id, max_tasks=0) for run in self._list_runs(tag)), None)
+
+    def _can_continue(self, run: RunDetailView) -> bool:
+        """Return whether a run of the same work has a result that no command has reported yet."""
+        if run.state == RunState.CANCELLING:
+            self._follower.notify(f"Waiting for run {run.id} to stop.")
+            run = self._wait_for_end(run.id)
+        is_unreported = run.state == RunState.SUCCEEDED and self._locks.get_follower(run.key) is not Follower.UNKNOWN
+        return not run.is_finished or is_interrupted(run) or is_unreported
+
+    def _find_obstacle(self, run: RunDetailView) -> str:
+        """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
+        if changes := self._find_changed_uploads(run):
+            return changes
+        # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
+        is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
+        if is_new_target and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
+            return f"it has another target ({run.target or LOCAL_TARGET}), or other batch options or pilots"
+        # A run that has published its results does not do so again.
+        if (published := list_published_files(self._client, run.id)) is not None:
+            if later := [other for other in self._list_runs(f"dir:{self._place}") if other.id != run.id]:
+                return f"run {later[0].id} may have replaced the results that it had published"
+            if run.is_finished and not is_url(published.directory) and not all(map(os.path.exists, published.paths)):
+                return "some of the results that it had published are gone"
+        return ""
+
+    def _find_changed_uploads(self, run: RunDetailView) -> str:
+        """Name the source files that differ from those that were uploaded for a run, which its workers cannot tell."""
+        client, workflow = self._client, self._workflow
+        code = (
+            {} if client.is_embedded else client.get_workflow(run.workflow, project=run.project, source_run=run.id).code
+        )
+        if not code.get("directory"):
+            return ""
+        from warrener.files.manifest import describe_file_change
+        from warrener.packaging.uploads import replace_directory
+
+        _, upload = replace_directory(workflow.definition, [workflow.params], workflow.package)
+        manifests = (client.get_upload(code["digest"], project=run.project), upload.manifest if upload else ())
+        return describe_file_change(*({entry.path: entry.identity for entry in files} for files in manifests))
+
+    def _stop_if_changed(self, run: RunDetailView) -> str:
+        """Stop an abandoned run whose inputs have changed, so that it can be rerun. For any other run, name them."""
+        if self._is_interrupted(run) or not (changes := self._client.check_inputs(run.id)):
+            return ""
+        self._retire_abandoned()
+        return "" if self._is_interrupted(run) else changes
+
+    def _continue(self, run: RunDetailView, jobs: int | None, *, detach: bool) -> StartedRun:
+        run = self._run = self._client.get_status(run.id, max_tasks=0)
+        takes_over = run.is_finished or self._locks.get_follower(run.key) is Follower.GONE
+        if takes_over or self._locks.get_follower(run.key) is Follower.LIVE:
+            self._locks.hold(run.key)
+        self._retire_abandoned()
+        if run.state == RunState.SUCCEEDED:
+            self._follower.notify(f"Run {run.id} has finished since its command was interrupted.")
+        elif takes_over:
+            self._follower.notify(f"Resuming run {run.id} of {run.workflow}{self._describe_target(run.target)}.")
+        else:
+            self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
+        if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
+            self._client.throttle(run.id, jobs or MAX_PARALLEL)
+        current = self._resume(run) if run.is_finished and run.state == RunState.CANCELLED else run
+        if detach:
+            self._locks.remove(current.key)
+        return StartedRun(current.id, current.key, is_new=False)
+
+    def _resume(self, run: RunView) -> RunView:
+        """Rerun an interrupted run, and return the run that now does its work."""
+        key = None
+        # A run that was stopped before it had any task is rerun in place.
+        if has_driver(self._workflow.definition.definition) and self._client.get_status(run.id, max_tasks=1).tasks:
+            self._locks.hold(key := self._build_key(run.id))
+            self._locks.remove(run.key)
+        try:
+            resumed = self._run = self._client.rerun(run.id, key=key, reason="its command was repeated")
+        except ConflictError:
+            if self._client.get_status(run.id, max_tasks=0).is_finished:
+                raise
+            return run  # A command on another host has resumed it.
+        if resumed.id != run.id:
+            self._follower.notify(f"It continues as run {resumed.id}.")
+        if resumed.changes:
+            self._follower.notify(f"Finished work is repeated, because {resumed.changes}.")
+        return resumed
+
+    def _submit(self, key: str, jobs: int | None, *, force: bool, detach: bool) -> Run:
+        others = self._list_runs(f"dir:{self._place}", _UNFINISHED_STATES, limit=100)
+        if not detach:
+            self._locks.hold(key)  # This comes first, because the command may be killed during the submission.
+        tags = [*self._options.get("tags", ()), f"dir:{self._place}", f"work:{self._work}"]
+        # Every run gets a limit, because a run without one cannot be given one when it is resumed.
+        options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
+        run = self._run = submit_workflow(self._client, self._workflow, self._follower.notify, **options)
+        if run.new:
+            name = self._workflow.definition.name
+            self._follower.notify(
+                f"Started run {run.id} of {name}{self._describe_target(self._options.get('target'))}."
+            )
+            for warning in run.note.splitlines():
+                self._follower.notify(f"warning: {warning}")
+            if ids := [other.id for other in others if other.workflow == name]:
+                self._follower.notify(f"warning: {name} is also running in this directory as {', '.join(ids[:3])}")
+        return run
+
+    def _cancel_abandoned(self) -> list[RunView]:
+        """Request the cancellation of the directory's abandoned runs, and return them."""
+        keys = self._locks.list_unlocked()
+        places = sorted({key.partition("-")[0] for key in keys})
+        unfinished = [run for place in places for run in self._list_runs(f"dir:{place}", _UNFINISHED_STATES, 1_000)]
+        abandoned = [run for run in unfinished if run.key in keys]
+        for run in abandoned:
+            if run.state != RunState.CANCELLING:  # A second cancellation would also stop the `finally` tasks.
+                with suppress(ConflictError):  # The run has just finished.
+                    self._client.cancel(run.id, reason=INTERRUPTED)
+        return abandoned
+
+    def _retire_abandoned(self) -> None:
+        """Stop the directory's abandoned runs, wait until they can no longer write to it, and remove their files."""
+        keys = self._locks.list_unlocked()
+        for run in self._cancel_abandoned():
+            self._follower.notify(
+                f"Stopping run {run.id} of {run.workflow}, which an earlier command left unfinished in this directory."
+            )
+            self._wait_for_end(run.id)
+        for key in keys:
+            self._locks.remove(key)

@@ -1,0 +1,661 @@
+"""Follows a run until it ends, and reports its progress: the tasks' states, their output, and why they wait.
+
+The work per update is bounded, whatever the size of the run. A map is one entry with counts, only a window of the
+other tasks is fetched, and output and explanations are fetched for a few tasks.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import partial
+from itertools import islice
+from typing import Literal, NamedTuple, TextIO, TypeVar
+
+from warrener.api.descriptions.map_progress import format_map_progress, get_active_state
+from warrener.api.runs import MAX_OUTPUT_ITEMS, RunDetailView
+from warrener.api.tasks import MapItemsView, TaskView
+from warrener.client.sync_client import Client
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.durations import format_elapsed
+from warrener.core.errors import NotFoundError, UnavailableError
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, get_function_name, get_map_name, is_environment_task
+from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, DeferredWaitType, TaskState
+
+T = TypeVar("T")
+
+MAX_FOLLOWED_TASKS = 200
+"""The number of tasks in an update. In a larger run, failed and running tasks come first."""
+MAX_OUTPUT_TASKS = 100
+"""The number of tasks and items whose output is shown."""
+MAX_TASK_LINES, MAX_RUN_LINES = 200, 1_000
+"""The number of output lines that are shown for one attempt, and for the whole run."""
+MAX_LINE_CHARS = 1_000
+MAX_REPEATED_CALLS = 10
+"""The number of calls of one function that get their own lines in plain output."""
+STREAMS: tuple[Literal["stdout"], Literal["stderr"]] = ("stdout", "stderr")
+
+_POLL_S = 1.0
+"""The longest time between two updates. New output does not end a long poll, so it is fetched this often."""
+_MIN_PAUSE_S, _MAX_PAUSE_S, _PAUSE_PER_TASK_S = 0.2, 1.0, 0.0001
+"""The pause after an update grows while a run keeps changing, and with the tasks that the server has to count."""
+_EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
+_SLOW_BUILD_S = 10.0
+_MAX_EXPLAINED = 5
+_COUNTS_EVERY_S = 10.0
+"""How often plain output repeats the counts of a map or a large run, if they have changed."""
+_ADVICE = re.compile(r"[;.] .*", re.DOTALL)
+"""The part of an error after its first clause. Its advice on starting a server does not apply during an outage."""
+_UNSTARTED_STATES = (
+    TaskState.READY,
+    TaskState.DISPATCHED,
+    TaskState.UNREACHABLE,
+    TaskState.QUEUED,
+    TaskState.SUSPENDED,
+)
+
+
+class OutputLine(NamedTuple):
+    """One line that a task printed, without control characters."""
+
+    task: str
+    text: str
+
+
+@dataclass(frozen=True)
+class RunProgress:
+    """An update about a run that is being followed.
+
+    Attributes:
+        run: The latest known state of the run, or `None` if it has not been read yet.
+        notices: New messages for the user, such as that an earlier run is being resumed.
+        output: The lines that tasks have printed since the previous update.
+        waits: Why tasks cannot start or finish, by task name. The name "" stands for the run itself.
+        needs: The names of each task's dependencies. It is empty for a large run.
+        problem: What is currently wrong with the server, if anything.
+        stuck: The names in `waits` of the tasks that no running worker could take, even if it were idle.
+    """
+
+    run: RunDetailView | None = None
+    notices: Sequence[str] = ()
+    output: Sequence[OutputLine] = ()
+    waits: Mapping[str, str] = field(default_factory=dict)
+    needs: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    problem: str = ""
+    stuck: Collection[str] = ()
+
+
+ProgressCallback = Callable[[RunProgress], None]
+
+
+def is_internal(task: TaskView) -> bool:
+    """Return whether Warrener added a task, to list the items of a map, to publish results or to run a function."""
+    return task.name.endswith("[]") or task.name == PUBLISH_TASK_NAME or not task.is_counted
+
+
+def list_own_tasks(run: RunDetailView) -> list[TaskView]:
+    """Return the tasks, maps and calls that the user wrote, in the order of the definition."""
+    own = (task for task in run.tasks if (task.is_call or "[" not in task.name) and not is_internal(task))
+    return sorted(own, key=lambda task: task.n)
+
+
+def list_top_level_tasks(run: RunDetailView) -> list[TaskView]:
+    """Like `list_own_tasks`, but the calls of a workflow function's map are one entry if the run lists them all."""
+    tasks, maps = list_own_tasks(run), defaultdict[str, list[TaskView]](list)
+    if run.omitted:
+        return tasks
+    for task in (task for task in tasks if "[" in task.name):
+        maps[get_map_name(task.name)].append(task)
+    # A map can still grow while it is the function's latest call, or while an earlier call has not ended.
+    open_n = min((task.n for task in tasks if task.state not in FINAL_TASK_STATES), default=tasks[-1].n if tasks else 0)
+    combined = (
+        _combine_calls(name, calls, has_ended=run.is_finished or calls[-1].n < open_n) for name, calls in maps.items()
+    )
+    return sorted([*(task for task in tasks if "[" not in task.name), *combined], key=lambda task: task.n)
+
+
+def _combine_calls(name: str, calls: Sequence[TaskView], *, has_ended: bool) -> TaskView:
+    """Return the view that a map with these items would have."""
+    counts = Counter[str](call.state for call in calls)
+    items = MapItemsView(
+        size=len(calls),
+        counts=counts,
+        cached=sum(call.cache_hit for call in calls),
+        started_at=min((call.started_at for call in calls if call.started_at), default=None),
+    )
+    state = next((call.state for call in calls if call.state is not TaskState.SUCCEEDED), TaskState.SUCCEEDED)
+    finished_at = max((call.finished_at for call in calls if call.finished_at), default=None)
+    fields = {"state": state, "finished_at": finished_at} if has_ended else {"state": TaskState.DEFERRED}
+    blank = dict.fromkeys(("finished_at", "wait_type", "cache_miss")) | {"message": format_map_progress(items)}
+    return calls[0].model_copy(update={**blank, **fields, "name": name, "items": items})
+
+
+def count_progress(run: RunDetailView) -> tuple[int, int]:
+    """Return how many of a run's tasks and map items have ended, and how many it is known to have."""
+    if run.omitted:
+        return sum(run.counts.get(state, 0) for state in FINAL_TASK_STATES), sum(run.counts.values())
+    done = total = 0
+    for task in list_own_tasks(run):
+        size = task.items.size if task.items else 1
+        ended = sum(task.items.counts.get(state, 0) for state in FINAL_TASK_STATES) if task.items else 0
+        done, total = done + (size if task.state in FINAL_TASK_STATES else ended), total + size
+    return done, total
+
+
+def get_display_state(task: TaskView) -> str:
+    """Return a task's state as a user thinks of it. A map is running while its items are, for example."""
+    if task.state is TaskState.SUCCEEDED:
+        is_cached = task.items.cached == task.items.size if task.items else task.cache_hit
+        return "cached" if is_cached else task.state
+    if task.state is TaskState.DEFERRED:
+        if task.items:
+            return get_active_state(task.items.counts) or TaskState.WAITING
+        return TaskState.RUNNING if task.child_run or task.wait_type in ("callback", "driver") else TaskState.WAITING
+    return TaskState.QUEUED if task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
+
+
+def _get_start_time(run: RunDetailView) -> datetime:
+    """Return when a run was accepted, or when it was last resumed or rerun."""
+    reruns = (entry.at for entry in run.audit_log if entry.action == "rerun" and not entry.problem)
+    return max(reruns, default=run.accepted_at)
+
+
+def format_run_time(run: RunDetailView) -> str:
+    """Format how long a run has taken, without the time before it was last resumed."""
+    return format_elapsed(_get_start_time(run), run.finished_at)
+
+
+def format_task_time(run: RunDetailView, task: TaskView) -> str:
+    """Format how long a task or map has taken. The text is empty if it has not run."""
+    started_at = task.items.started_at if task.items else task.started_at
+    if started_at is None or get_display_state(task) == "cached":
+        return ""
+    if task.items and (task.finished_at is None or task.finished_at > _get_start_time(run)):
+        started_at = max(started_at, _get_start_time(run))
+    return format_elapsed(started_at, task.finished_at)
+
+
+def format_logs_command(run: str, task: str) -> str:
+    """Return the command that shows a task's log."""
+    return f"warrener logs {run} {shlex.quote(task)}"
+
+
+class RunFollower:
+    """Follows runs, and keeps doing so while the server is unavailable."""
+
+    def __init__(
+        self,
+        client: Client,
+        on_progress: ProgressCallback | None = None,
+        *,
+        show_output: bool = True,
+        check_server: Callable[[], str] = str,
+    ) -> None:
+        """Create a follower.
+
+        Args:
+            client: The client for the runs' server.
+            on_progress: Is called with each update, and about once a second if nothing changes.
+            show_output: Whether the updates include what the tasks print.
+            check_server: Is called before each update and each retry. It returns a description of a known problem
+                of the server, or an empty string.
+        """
+        self.client = client
+        self._on_progress = on_progress or (lambda _: None)
+        self._is_observed, self._show_output, self._check_server = on_progress is not None, show_output, check_server
+
+    def notify(self, message: str) -> None:
+        """Pass a message for the user to the progress callback."""
+        self._on_progress(RunProgress(notices=[message]))
+
+    def retry(self, request: Callable[[], T]) -> T:
+        """Call a function until the server is available for it, and return its result."""
+        while True:
+            try:
+                return request()
+            except UnavailableError as error:
+                problem = self._check_server() or f"The server is unavailable: {_ADVICE.sub('', str(error))}."
+                self._on_progress(RunProgress(problem=f"{problem} Retrying."))
+                time.sleep(_POLL_S)
+
+    def follow(self, run: str, *, output_since: datetime | None = None) -> RunDetailView:
+        """Report a run's progress until it has finished, and return its final state.
+
+        Args:
+            run: The full ID of the run.
+            output_since: The output of tasks that ended before this time is left out.
+        """
+        output, waits = _OutputReader(self.client, output_since), _WaitExplainer(self.client)
+        etag, pause_s, polled_s = "", _MIN_PAUSE_S, time.monotonic()
+
+        def poll() -> RunDetailView:
+            detail = self.client.get_status(run, wait_s=_POLL_S if etag else 0, etag=etag, max_tasks=MAX_FOLLOWED_TASKS)
+            problem = self._check_server()
+            if self._is_observed:
+                if self._show_output:
+                    output.read(detail)
+                waits.update(detail, time.monotonic())
+                lines, notices = output.take()
+                self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem, waits.stuck))
+            return detail
+
+        while not (detail := self.retry(poll)).is_finished:
+            etag = detail.etag
+            is_busy = time.monotonic() - polled_s < _POLL_S
+            pause_s = min(1.5 * pause_s, _MAX_PAUSE_S) if is_busy else _MIN_PAUSE_S
+            self.retry(
+                partial(self.client.has_finished, run, wait_s=pause_s + min(_PAUSE_PER_TASK_S * detail.task_count, 20))
+            )
+            polled_s = time.monotonic()
+        return detail
+
+
+# Output of tasks
+
+
+@dataclass
+class _AttemptOutput:
+    """The position in the output of one attempt."""
+
+    run: str
+    task: str
+    label: str
+    attempt: int
+    offsets: dict[str, int] = field(default_factory=lambda: dict.fromkeys(STREAMS, 0))
+    partial_lines: dict[str, str] = field(default_factory=lambda: dict.fromkeys(STREAMS, ""))
+    line_count: int = 0
+    is_open: bool = True
+
+    def read(self, client: Client) -> list[str]:
+        """Return the new complete lines of both streams in the order printed, and all remaining text at the end."""
+        pages = [
+            client.get_log_page(self.run, self.task, stream=name, attempt=self.attempt, start=self.offsets[name])
+            for name in STREAMS
+        ]
+        self.offsets = {page.stream: page.next for page in pages}
+        self.is_open = any(page.open for page in pages)
+        lines: list[str] = []
+        for _, stream, text in sorted((c.at or 0, page.stream, c.text) for page in pages for c in page.chunks):
+            *complete, rest = (self.partial_lines[stream] + text).split("\n")
+            lines += complete
+            self.partial_lines[stream] = rest[-10 * MAX_LINE_CHARS :] if "\r" in rest else rest[: 10 * MAX_LINE_CHARS]
+        return lines if self.is_open else [*lines, *filter(None, self.partial_lines.values())]
+
+
+def clean_output_line(line: str) -> str:
+    """Make a line of a log safe to display. Of a line that redraws itself, only the last version is kept."""
+    text = strip_control_characters(line.rstrip("\r").rpartition("\r")[2]).replace("\n", " ")
+    return text if len(text) <= MAX_LINE_CHARS else f"{text[: MAX_LINE_CHARS - 1]}…"
+
+
+def read_log_tail(client: Client, run: str, task: TaskView, count: int) -> list[str]:
+    """Return the last lines that the latest attempt of a task has printed, without control characters."""
+    reader, lines = _AttemptOutput(run, task.name, task.name, task.attempt), list[str]()
+    while reader.is_open and task.attempt:
+        before = reader.offsets
+        lines = [*lines, *reader.read(client)][-count:]
+        if reader.offsets == before:
+            break
+    return [*map(clean_output_line, lines)]
+
+
+class _OutputReader:
+    """Collects what the tasks of a run and of its child runs print, up to the limits of this module."""
+
+    def __init__(self, client: Client, since: datetime | None) -> None:
+        self._client, self._since = client, since
+        self._attempts: dict[tuple[str, str, int], _AttemptOutput] = {}
+        self._finished: set[tuple[str, str]] = set()
+        """The maps and child runs that have nothing more to read, as pairs of a run ID and a map's name or ""."""
+        self._shown_calls = defaultdict[str, set[str]](set)
+        self._line_count = 0
+        self._lines: list[OutputLine] = []
+        self._notices: list[str] = []
+        self._reported: set[str] = set()
+
+    def take(self) -> tuple[list[OutputLine], list[str]]:
+        """Return the lines and the notices that were collected since the previous call."""
+        taken, self._lines, self._notices = (self._lines, self._notices), [], []
+        return taken
+
+    def read(self, run: RunDetailView) -> None:
+        if self._line_count <= MAX_RUN_LINES:
+            self._find_attempts(run, "")
+        for attempt in self._attempts.values():
+            while attempt.is_open and self._line_count <= MAX_RUN_LINES:
+                before = attempt.offsets
+                self._read_attempt(attempt)
+                if not run.is_finished or attempt.offsets == before:
+                    break
+
+    def _find_attempts(self, run: RunDetailView, prefix: str) -> None:
+        with_logs = {*run.tasks_with_logs}
+        for driver in (task for task in run.tasks if task.is_driver and task.n in with_logs):
+            self._add_task(run.id, driver, prefix)
+        for task in list_own_tasks(run):
+            if task.n not in with_logs and task.kind != TaskKind.WORKFLOW:
+                continue
+            if task.is_call:
+                self._add_call(run.id, task, prefix)
+            elif task.items is None:
+                self._add_task(run.id, task, prefix)
+            elif (run.id, task.name) not in self._finished and self._can_show_more(run.id):
+                items = self._client.list_tasks(run.id, group=task.name, limit=MAX_OUTPUT_ITEMS).tasks
+                for item in items:
+                    self._add_task(run.id, item, prefix)
+                is_complete = len(items) >= min(task.items.size, MAX_OUTPUT_ITEMS)
+                if is_complete and all(item.state in FINAL_TASK_STATES for item in items):
+                    self._finished.add((run.id, task.name))
+            if task.items is not None and task.items.size > MAX_OUTPUT_ITEMS:
+                self._report_hidden_items(run.id, task, prefix)
+
+    def _add_call(self, run: str, task: TaskView, prefix: str) -> None:
+        function = prefix + get_function_name(task.name)
+        if task.name in (shown := self._shown_calls[function]) or len(shown) < MAX_OUTPUT_ITEMS:
+            shown.add(task.name)
+            self._add_task(run, task, prefix)
+        elif any(entry.line_count and entry.task in shown for entry in self._attempts.values()):
+            self._report(
+                f"Only the output of {MAX_OUTPUT_ITEMS} calls of {function} is shown. "
+                f"For another call: warrener logs {run} TASK"
+            )
+
+    def _report_hidden_items(self, run: str, task: TaskView, prefix: str) -> None:
+        if any(
+            entry.line_count and entry.label.startswith(f"{prefix}{task.name}[") for entry in self._attempts.values()
+        ):
+            self._report(
+                f"Only the output of the first {MAX_OUTPUT_ITEMS} items of {prefix}{task.name} is shown. "
+                f"For another item: {format_logs_command(run, f'{task.name}[ITEM]')}"
+            )
+
+    def _add_task(self, run: str, task: TaskView, prefix: str) -> None:
+        is_old = self._since is not None and task.finished_at is not None and task.finished_at < self._since
+        if is_old or task.cache_hit or not task.attempt:
+            return
+        if task.child_run is not None:
+            if (task.child_run, "") not in self._finished and self._can_show_more(run):
+                child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
+                self._find_attempts(child, f"{prefix}{task.name}/")
+                if child.is_finished:
+                    self._finished.add((child.id, ""))
+            return
+        # A task that waits for a retry has printed something, too.
+        has_run = task.started_at is not None or task.tries > 0 or task.is_driver
+        key = (run, task.name, task.attempt)
+        if has_run and key not in self._attempts and self._can_show_more(run):
+            self._attempts[key] = _AttemptOutput(run, task.name, prefix + task.name, task.attempt)
+
+    def _can_show_more(self, run: str) -> bool:
+        can_show_more = len(self._attempts) < MAX_OUTPUT_TASKS
+        if not can_show_more and self._line_count:
+            self._report_limit(run)
+        return can_show_more
+
+    def _read_attempt(self, attempt: _AttemptOutput) -> None:
+        try:
+            lines = attempt.read(self._client)
+        except NotFoundError:  # A rerun has replaced the items of the task's map.
+            attempt.is_open = False
+            return
+        for line in lines:
+            if line.startswith("warning: "):  # The items of a map tend to have the same one.
+                if line in self._reported:
+                    continue
+                self._reported.add(line)
+            attempt.line_count += 1
+            self._line_count += 1
+            if self._line_count > MAX_RUN_LINES:
+                self._report_limit(attempt.run)
+                return
+            if attempt.line_count > MAX_TASK_LINES:
+                command = format_logs_command(attempt.run, attempt.task)
+                self._report(f"The rest of the output of {attempt.label} is not shown. To see it: {command}")
+                attempt.is_open = False
+                return
+            self._lines.append(OutputLine(attempt.label, clean_output_line(line)))
+
+    def _report_limit(self, run: str) -> None:
+        if "" not in self._reported:
+            self._reported.add("")
+            self._report(f"The output of further tasks is not shown. To see it: warrener logs {run} TASK")
+
+    def _report(self, notice: str) -> None:
+        if notice not in self._reported:
+            self._reported.add(notice)
+            self._notices.append(notice)
+
+
+# Reasons for waiting
+
+
+def _is_blocked(task: TaskView) -> bool:
+    """Return whether a task waits for something other than its dependencies."""
+    if task.state is TaskState.WAITING:
+        return task.due_at is not None  # It waits for a retry or a delay.
+    if task.state is TaskState.DEFERRED and task.items is not None:
+        return not task.items.counts.get(TaskState.RUNNING)
+    if task.state is TaskState.RUNNING:
+        return task.progress is not None and task.progress.is_waiting
+    return task.state in (*_UNSTARTED_STATES, TaskState.DEFERRED) and task.wait_type != DeferredWaitType.CALLS
+
+
+def _get_target_reason(task: TaskView | None) -> str:
+    """Return what a task waits for at its target, without the numbers, which change during one and the same wait."""
+    if task is None or task.progress is None or not task.progress.is_waiting:
+        return ""
+    return re.sub(r"[\d.,]+", "", task.progress.message)
+
+
+def _identify_wait(task: TaskView | None) -> object:
+    """Return a value that changes when a blocked task or map makes progress, even if it is then blocked again."""
+    if task is None:
+        return None
+    due_at = task.due_at if task.state is TaskState.WAITING and task.is_counted else None  # A lock is polled.
+    return (
+        task.name,
+        task.state,
+        task.attempt,
+        task.wait_type,
+        due_at,
+        _get_target_reason(task),
+        task.items and task.items.counts,
+    )
+
+
+class _WaitExplainer:
+    """Asks the server why the tasks that have made no progress for a few seconds are waiting.
+
+    Every task passes through blocked states on its way. So a map item or a task of a child run is explained only if the
+    previous look at its parent found it in the same wait.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._due_s: dict[str, float] = {}
+        self._waits: dict[str, object] = {}
+        self._blocked_parts: dict[str, object] = {}
+        """The wait of the innermost item or task that was last found to hold up each map or child run."""
+        self._has_needs = False
+        self.reasons: dict[str, str] = {}
+        self.stuck: set[str] = set()
+        self.needs: dict[str, list[str]] = defaultdict(list)
+
+    def update(self, run: RunDetailView, now_s: float) -> None:
+        if not self._has_needs and run.state == RunState.RUNNING and not run.omitted:
+            for edge in self._client.list_dependencies(run.id):
+                self.needs[edge.task].append(edge.needs)
+            self._has_needs = True
+        # Like the items of a map, the queued calls of a function need no explanation while one of them is running.
+        calls = [(task, get_function_name(task.name)) for task in run.tasks if task.is_call]
+        active = {function for task, function in calls if task.state in (TaskState.DISPATCHED, TaskState.RUNNING)}
+        queued = {task.n for task, function in calls if task.state is TaskState.READY and function in active}
+        blocked: dict[str, TaskView | None] = {t.name: t for t in run.tasks if t.n not in queued and _is_blocked(t)}
+        if run.state == RunState.ACCEPTED or run.paused_at is not None or run.resume_pending:
+            blocked = {"": None}
+        previous, self._waits = self._waits, {name: _identify_wait(task) for name, task in blocked.items()}
+        same = {name for name, wait in self._waits.items() if name in previous and previous[name] == wait}
+        questions = {task.name for task in run.tasks if task.is_call and task.wait_type == DeferredWaitType.APPROVAL}
+        self._due_s = {
+            name: self._due_s[name] if name in same else now_s + _EXPLAIN_AFTER_S * (name not in questions)
+            for name in blocked
+        }
+        self._blocked_parts = {name: wait for name, wait in self._blocked_parts.items() if name in same}
+        reasons = {name: reason for name, reason in self.reasons.items() if name in same}
+        stuck = self.stuck & same
+        # A map that follows another map is blocked too, but has nothing to explain, so it must not take the turn.
+        due = sorted((name for name in blocked if self._due_s[name] <= now_s), key=self._due_s.__getitem__)
+        for name in islice(due, _MAX_EXPLAINED):
+            self._due_s[name] = now_s + _EXPLAIN_EVERY_S * (1 + len(blocked) // _MAX_EXPLAINED)
+            with suppress(NotFoundError):
+                reasons[name], is_stuck = self._explain(run.id, blocked[name])
+                stuck = stuck | {name} if is_stuck else stuck - {name}
+        self.reasons, self.stuck = {name: reason for name, reason in reasons.items() if reason}, stuck
+
+    def _explain(self, run: str, task: TaskView | None) -> tuple[str, bool]:
+        """Return why a task or the run is waiting, or an empty string, and whether it is stuck."""
+        if task is None:
+            return self._client.explain_run(run).explanation, False
+        prefix, part = "", task
+        while (found := self._list_parts(run, part)) is not None:
+            run, parts = found
+            if (first := next(filter(_is_blocked, parts), None)) is None:
+                self._blocked_parts.pop(task.name, None)
+                return "", False
+            prefix, part = f"{prefix}{first.name}: ", first
+        if prefix and self._blocked_parts.get(task.name) != (wait := (run, _identify_wait(part))):
+            self._blocked_parts[task.name] = wait
+            return "", False
+        view = self._client.explain_task(run, part.name)
+        if view.state is not part.state:  # It has moved on just now.
+            return "", False
+        return prefix + view.explanation, view.is_stuck
+
+    def _list_parts(self, run: str, task: TaskView) -> tuple[str, Sequence[TaskView]] | None:
+        """Return the run and the tasks or items that a task is waiting for, or `None` if it has no parts."""
+        if task.child_run is not None and task.state is TaskState.DEFERRED:
+            child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
+            return child.id, child.tasks
+        if task.items is not None and task.state is TaskState.DEFERRED:
+            states = [*_UNSTARTED_STATES, TaskState.DEFERRED, TaskState.WAITING]
+            return run, self._client.list_tasks(run, group=task.name, state=states, limit=MAX_OUTPUT_ITEMS).tasks
+        return None
+
+
+# Plain lines
+
+
+def _is_routine_build(task: TaskView) -> bool:
+    """Return whether a task is a generated env task that has neither failed nor taken long, as when it reuses one."""
+    if not is_environment_task(task.name) or task.state in (TaskState.FAILED, TaskState.EXPIRED):
+        return False
+    ended_at = task.finished_at or datetime.now(UTC)
+    return (ended_at - (task.started_at or ended_at)).total_seconds() < _SLOW_BUILD_S
+
+
+class ProgressPrinter:
+    """A progress callback that prints plain lines, for logs, pipes and notebooks."""
+
+    def __init__(self, stream: TextIO | None = None, *, show_tasks: bool = True, show_waits: bool = True) -> None:
+        """Create a printer.
+
+        Args:
+            stream: Where the lines go. The default is standard error.
+            show_tasks: Whether to print a line when a task starts or ends. Notices and problems are always printed.
+            show_waits: Whether to print why a task or the run makes no progress. Stuck tasks are always reported.
+        """
+        self._stream, self._show_tasks, self._show_waits = stream, show_tasks, show_waits
+        self._states: dict[str, str] = {}
+        self._counts: dict[str, tuple[str, float]] = {}
+        self._explained: set[tuple[str, int, str]] = set()
+        self._shown_calls = defaultdict[str, set[str]](set)
+        self._has_hidden_calls = False
+        self._problem = ""
+
+    def __call__(self, progress: RunProgress) -> None:
+        stream = self._stream or sys.stderr
+        for line in self._list_lines(progress):
+            stream.write(strip_control_characters(line) + "\n")
+        stream.flush()
+
+    def _list_lines(self, progress: RunProgress) -> Iterator[str]:
+        run = progress.run
+        tasks = list_top_level_tasks(run) if run is not None and self._show_tasks else []
+        output: dict[str, list[str]] = defaultdict(list)
+        for line in progress.output:
+            output[get_map_name(line.task.partition("/")[0])].append(f"{line.task} | {line.text}")
+        drivers = [task.name for task in run.tasks if task.is_driver] if run is not None else []
+        # Several tasks may have run since the previous update, so each task's output goes between its own lines.
+        for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):
+            if _is_routine_build(task) and task.name not in output and task.name not in self._states:
+                continue
+            has_ended = task.state in FINAL_TASK_STATES
+            # A workflow function prints after the calls for which it has waited, and before the next ones.
+            yield from output.pop(task.name, ()) if has_ended else output.pop(drivers[0], ()) if drivers else ()
+            yield from self._describe_task(run, task) if run is not None and self._is_shown(run, task) else ()
+        for lines in output.values():
+            yield from lines
+        yield from progress.notices
+        if run is not None:
+            if (run.omitted or self._has_hidden_calls) and self._show_tasks:
+                yield from self._repeat_counts("", "{:,} of {:,} tasks have ended".format(*count_progress(run)))
+            waits = {name: why for name, why in progress.waits.items() if self._show_waits or name in progress.stuck}
+            yield from self._describe_waits(run, waits, progress.stuck)
+        if progress.problem and not self._problem:
+            yield progress.problem
+        if run is not None or progress.problem:
+            self._problem = progress.problem
+
+    def _is_shown(self, run: RunDetailView, task: TaskView) -> bool:
+        """Return whether a task gets its own lines. Most calls of a long loop or a large map are only counted."""
+        if not task.is_call:
+            return True
+        shown = self._shown_calls[get_function_name(task.name)]
+        if len(shown) < MAX_REPEATED_CALLS and not (run.omitted and "[" in task.name):
+            shown.add(task.name)
+        self._has_hidden_calls |= task.name not in shown
+        return task.name in shown
+
+    def _describe_task(self, run: RunDetailView, task: TaskView) -> Iterator[str]:
+        state, has_ended = get_display_state(task), task.state in FINAL_TASK_STATES
+        counts = format_map_progress(task.items) if task.items else ""
+        line = f"{task.name} {state.replace('_', ' ')}"
+        if (has_ended or state == TaskState.RUNNING) and self._states.get(task.name) != state:
+            self._states[task.name] = state
+            self._counts[task.name] = (f"{line}: {counts}", time.monotonic())
+            took = format_task_time(run, task) if has_ended else ""
+            is_unsuccessful = has_ended and task.state not in (TaskState.SUCCEEDED, TaskState.CANCELLED)
+            message = (task.message or "") if is_unsuccessful or task.has_note else ""
+            note = counts or message.partition("\n")[0]
+            yield line + (f" after {took}" if took else "") + (f": {note}" if note else "")
+        elif counts and state in MONITORED_STATES:
+            yield from self._repeat_counts(task.name, f"{line}: {counts}")
+
+    def _repeat_counts(self, name: str, line: str) -> Iterator[str]:
+        previous, printed_s = self._counts.setdefault(name, ("", time.monotonic()))
+        if line != previous and time.monotonic() >= printed_s + _COUNTS_EVERY_S:
+            self._counts[name] = (line, time.monotonic())
+            yield line
+
+    def _describe_waits(self, run: RunDetailView, waits: Mapping[str, str], stuck: Collection[str]) -> Iterator[str]:
+        """Say once per attempt and reason why a task waits. One that only waits behind running ones needs no line."""
+        is_busy = bool(run.counts.get(TaskState.RUNNING))
+        tasks = {task.name: task for task in run.tasks}
+        for name, reason in waits.items():
+            task = tasks.get(name)
+            is_queued = task is not None and (task.state in _UNSTARTED_STATES[:2] or task.items is not None)
+            key = (name, task.attempt if task else 0, _get_target_reason(task))
+            if name in stuck:  # A person has to act, and the cause may become known only later.
+                key = (*key[:2], re.sub(r"\([^()]*\)|(?<!\S)[^\s\d]*\d\S*", "", reason))
+            is_repeated = task is not None and task.wait_type is None and not self._is_shown(run, task)
+            if key not in self._explained and (name in stuck or not (is_repeated or (is_busy and is_queued))):
+                self._explained.add(key)
+                yield f"{name or f'Run {run.id}'} is waiting: {reason}"

@@ -1,0 +1,291 @@
+"""Runs a workflow to its end, as `warrener run` and `my_workflow.run()` do."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import signal
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any, TextIO
+
+from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
+from warrener.api.runs import DryRunView
+from warrener.client.overrides import add_overrides, warn_of_unused
+from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
+from warrener.client.sync_client import Client
+from warrener.client.workflow_files import LoadedWorkflow
+from warrener.config.config_file import load_configuration
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.ids import RunId
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import LOCAL_TARGET
+from warrener.core.task_states import TaskState
+from warrener.local.embedded import Connection, PilotsFlag, connect
+from warrener.local.published_files import download_results
+from warrener.local.resuming import RunStarter, StartedRun, is_interrupted
+from warrener.local.run_progress import ProgressCallback, RunFollower
+from warrener.local.run_summary import RunSummary, list_all_tasks, summarize_run
+from warrener.local.ui_links import describe_run_page
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.spec.overrides import OVERRIDES_FIELD
+
+
+@dataclass(frozen=True)
+class FinishedRun:
+    """A run that has ended, and the connection to its server, which is still open."""
+
+    connection: Connection
+    summary: RunSummary
+
+    @property
+    def client(self) -> Client:
+        return self.connection.client
+
+    @property
+    def id(self) -> str:
+        return self.summary.run.id
+
+    @property
+    def ui_hint(self) -> str:
+        """Says how to see the run in a browser if its server stops by itself, and is otherwise empty."""
+        state = self.connection.state_dir
+        if state is None or not self.connection.is_embedded:
+            return ""
+        is_elsewhere = state.name == STATE_DIR_NAME and state != find_project_state()
+        change_directory = f"cd {shlex.quote(os.path.relpath(state.parent))} && " if is_elsewhere else ""
+        return f"To see it in a browser: {change_directory}warrener ui {self.id}"
+
+
+@contextmanager
+def run_to_end(
+    workflow: LoadedWorkflow,
+    *,
+    jobs: int | None = None,
+    force: bool = False,
+    profile: str | None = None,
+    target: str | None = None,
+    batch_options: str | None = None,
+    pilots: PilotsFlag = None,
+    on_progress: ProgressCallback | None = None,
+    show_output: bool = True,
+    link_stream: TextIO | None = None,
+    check: bool = True,
+    **options: Any,
+) -> Iterator[FinishedRun]:
+    """Run a workflow until it has ended, on the configured, running or embedded server.
+
+    An unfinished run of the same definition and parameters is continued instead of starting a new one.
+    Ctrl-C, SIGTERM and SIGHUP stop the run's tasks, unless it is detached or another command is following it.
+
+    Args:
+        workflow: The workflow with its code and parameters.
+        jobs: The maximum number of tasks that run at once. By default, only the workers' slots limit it.
+        force: Whether to start a new run in any case, and to run the tasks whose results are cached.
+        profile: The name of a profile in `warrener.toml`.
+        target: Where jobs run, such as `slurm+ssh://hpc`. The default is the setting `target`.
+        batch_options: Options for every submission to the batch system, such as `--partition=long`.
+        pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
+        on_progress: Receives updates while the run is active. `ProgressPrinter()` prints them to standard error.
+        show_output: Whether the updates include what the tasks print.
+        link_stream: The stream to which `on_progress` prints, if the updates are to link to the run's page. Only a
+            terminal gets a login code.
+        check: Whether to raise an error if the run does not succeed.
+        **options: Further arguments for `Client.submit`, such as `priority` and `tags`. They apply only to a new run.
+
+    Yields:
+        The finished run. An embedded server stays up until the context ends, so that results can be fetched.
+
+    Raises:
+        InvalidWorkflowError: If the parameters are invalid, or the server rejects the workflow.
+        UnavailableError: If the server cannot be reached at first. Later outages are waited out.
+        TaskFailedError: With `check`, if the run failed or was cancelled. It shows the end of the failed task's log.
+        KeyboardInterrupt: After one of the signals, once the tasks have stopped.
+    """
+    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
+    check_run(workflow, **options)
+    with connect(
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, slots=jobs
+    ) as connection:
+        follower = _create_follower(connection, on_progress, show_output=show_output)
+        with _create_starter(connection, follower, workflow, options) as starter, _interrupt_on_signals():
+            start = partial(starter.start, jobs=jobs, force=force)
+            connection.client.list_runs(limit=1)  # A server that is down from the start is an error, not an outage.
+            run: StartedRun | None = None
+            try:
+                while True:
+                    started_at = datetime.now(UTC)
+                    run = follower.retry(start)
+                    follower.retry(partial(connection.supply_env, run.id))
+                    _notify_of_page(follower, run, link_stream)
+                    # An earlier command may have requested the run's cancellation just before this one took it over.
+                    if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
+                        break
+                download = partial(download_results, connection.client, workflow.directory, follower.notify)
+                summary = follower.retry(partial(summarize_run, connection.client, run.id, download))
+            except BaseException as error:
+                if run is not None or isinstance(error, KeyboardInterrupt):
+                    starter.stop(partial(_notify_if_possible, follower))
+                raise
+            starter.finish(run)
+        if workflow.function and (overrides := workflow.definition.definition.get(OVERRIDES_FIELD)):
+            calls = follower.retry(partial(list_all_tasks, connection.client, run.id))
+            warn_of_unused(
+                overrides, [call.name for call in calls if call.is_call and call.kind == "job"], are_calls=True
+            )
+        if connection.suggests_pilots and summary.counts["ran"] >= MIN_SHORT_JOBS:
+            _suggest_pilots(follower, run.id, is_python=workflow.function is not None)
+        if check and not summary.has_succeeded:
+            raise summary.build_error()
+        yield FinishedRun(connection, summary)
+
+
+def start_detached(
+    workflow: LoadedWorkflow,
+    *,
+    jobs: int | None = None,
+    force: bool = False,
+    profile: str | None = None,
+    target: str | None = None,
+    batch_options: str | None = None,
+    pilots: PilotsFlag = None,
+    on_progress: ProgressCallback | None = None,
+    link_stream: TextIO | None = None,
+    **options: Any,
+) -> StartedRun:
+    """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
+    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
+    check_run(workflow, **options)
+    with connect(
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, slots=jobs
+    ) as connection:
+        follower = _create_follower(connection, on_progress)
+        with _create_starter(connection, follower, workflow, options) as starter:
+            run = starter.start(jobs=jobs, force=force, detach=True)
+        connection.supply_env(run.id)
+        connection.keep_running()
+        _notify_of_page(follower, run, link_stream)
+        return run
+
+
+def preview_run(
+    workflow: LoadedWorkflow,
+    *,
+    profile: str | None = None,
+    target: str | None = None,
+    batch_options: str | None = None,
+    pilots: PilotsFlag = None,
+    **options: Any,
+) -> DryRunView:
+    """Return which tasks a new run would execute, and why. The `options` are those of `Client.dry_run`."""
+    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
+    check_run(workflow, **options)
+    with connect(
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, read_only=True
+    ) as connection:
+        definition = connection.client.upload_workflow(workflow, project=options.get("project"))
+        options.setdefault("check_inputs", connection.check_inputs)
+        predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)
+        if workflow.function is None:
+            return predict()
+        from warrener.local.dry_runs import preview_calls
+
+        get_state = partial(
+            connection.client.get_workflow_state, workflow.definition.name, project=options.get("project")
+        )
+        return preview_calls(workflow, lambda calls: predict(calls=calls), lambda: get_state().value)
+
+
+def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:
+    """Raise `InvalidWorkflowError` if a workflow cannot be planned with its parameters. This needs no server."""
+    workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", logical_time))
+
+
+def _suggest_pilots(follower: RunFollower, run: str, *, is_python: bool) -> None:
+    """Suggest pilots if many of the first tasks of a finished run were short jobs."""
+    page = follower.retry(partial(follower.client.list_tasks, run, state=[TaskState.SUCCEEDED], limit=1_000))
+    if sum(map(is_short_job, page.tasks)) >= MIN_SHORT_JOBS:
+        follower.notify(format_pilot_hint("--pilots 4" + " or .options(pilots=4)" * is_python))
+
+
+def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | None) -> None:
+    """Report the link to a run's page, if there is one."""
+    lines = [] if stream is None else describe_run_page(follower.client, run.id, stream)
+    for line in lines:
+        follower.notify(line)
+
+
+def _create_starter(
+    connection: Connection, follower: RunFollower, workflow: LoadedWorkflow, options: dict[str, Any]
+) -> RunStarter:
+    if connection.is_embedded:
+        _reject_other_targets(workflow, connection.target)
+    state_dir, options = connection.state_dir or Settings.read().state, options | {"target": connection.target}
+    return RunStarter(
+        follower,
+        workflow,
+        state_dir,
+        {"check_inputs": connection.check_inputs} | options,
+        is_target_chosen=connection.is_target_chosen,
+        target_description=connection.target_description,
+        supply_env=connection.supply_env,
+    )
+
+
+def _reject_other_targets(workflow: LoadedWorkflow, run_target: str | None) -> None:
+    """Raise `InvalidWorkflowError` if a task would wait forever, because no worker can join an embedded server."""
+    for definition in (workflow.definition, *workflow.definition.children.values()):
+        for task in definition.task_templates:
+            kind, _, name = task.scheduling_key.task_queue.partition(".")
+            if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, run_target):
+                message = (
+                    f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "
+                    f'--target, or set `target` and `target_name = "{name}"` in warrener.toml'
+                )
+                raise InvalidWorkflowError([message])
+
+
+def _create_follower(
+    connection: Connection, on_progress: ProgressCallback | None, *, show_output: bool = True
+) -> RunFollower:
+    return RunFollower(
+        connection.client, on_progress, show_output=show_output, check_server=partial(_check_disk, connection)
+    )
+
+
+def _check_disk(connection: Connection) -> str:
+    """Return a message if a local server cannot work because its disk is full, and otherwise an empty string."""
+    with suppress(OSError):
+        if connection.state_dir is not None and shutil.disk_usage(connection.state_dir).free < MIN_FREE_BYTES:
+            return f"The disk that holds {connection.state_dir} is full. The run continues once there is space."
+    return ""
+
+
+def _notify_if_possible(follower: RunFollower, message: str) -> None:
+    with suppress(OSError, SystemExit):  # The terminal or pipe is closed. Rich exits in that case.
+        follower.notify(message)
+
+
+@contextmanager
+def _interrupt_on_signals() -> Iterator[None]:
+    """Treat the first SIGTERM or SIGHUP like Ctrl-C, unless the program handles or ignores that signal itself."""
+    has_interrupted = False
+
+    def interrupt(number: int, _: object) -> None:
+        nonlocal has_interrupted
+        # Closing a terminal can send SIGHUP twice, which must not count as a second Ctrl-C.
+        if not (has_interrupted and number == signal.SIGHUP):
+            has_interrupted = True
+            raise KeyboardInterrupt
+
+    with ExitStack() as handlers:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if threading.current_thread() is threading.main_thread() and signal.getsignal(number) == signal.SIG_DFL:
+                handlers.callback(signal.signal, number, signal.signal(number, interrupt))
+        yield

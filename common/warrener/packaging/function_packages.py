@@ -1,0 +1,526 @@
+"""Builds the code package of a Python workflow: its functions' modules, their local imports, and large constants.
+
+A module is *local* unless it belongs to the standard library, to Warrener, or to a `site-packages` directory. Each
+local module is stored under its import name, so the package has one root even if the project has a `src/` layout or is
+an editable install. A function that cannot be imported, because it comes from a notebook or is defined inside another
+function, is pickled with cloudpickle. Only the job unpickles it.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import importlib.util
+import inspect
+import json
+import os
+import re
+import sys
+import sysconfig
+import time
+import types
+import warnings
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from functools import cache, cached_property, partial
+from pathlib import Path
+from typing import Any
+
+from warrener.core import system
+from warrener.core.errors import InvalidRequestError
+from warrener.core.json_utils import Json
+from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
+from warrener.packaging.changed_globals import JobCode
+from warrener.packaging.source_trees import list_tree_files
+from warrener.packaging.uploads import Upload
+from warrener.sdk import pickling
+from warrener.sdk.conversion import get_module_name
+from warrener.sdk.decorators import DecoratedFunction
+from warrener.sdk.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
+from warrener.sdk.serialization import get_class_tag
+from warrener.sdk.storage import ConstantStore
+
+Function = Callable[..., Any]
+
+MAX_DATA_FILE_BYTES = 4 * 1024 * 1024
+"""The size above which a file in a Python package counts as a data set, and is left out."""
+_OWN_PACKAGES = frozenset({"warrener", "warrener_services", "warrener_plugins"})
+_SECRET_PATTERNS = (
+    "*.pem",
+    "*.key",
+    "*.p12",
+    "*.pfx",
+    "*.env",
+    "id_rsa*",
+    "id_ed25519*",
+    "id_ecdsa*",
+    "*secret*",
+    "*credential*",
+    "*password*",
+    "*.jks",
+    "*.token",
+    "token",
+    "token.json",
+    "kubeconfig",
+    "warrener.toml",
+    ".*",
+)
+_DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
+"""Code that uses one of these names may call any function of its module."""
+_DYNAMIC_IMPORT_PATTERN = re.compile(rb"import_module|__import__|pkgutil|entry_points")
+_INERT_MODULES = frozenset(
+    {
+        "base64", "bisect", "calendar", "collections", "contextlib", "copy", "csv", "dataclasses", "datetime",
+        "decimal", "enum", "fnmatch", "fractions", "functools", "glob", "gzip", "hashlib", "heapq", "io", "itertools",
+        "json", "math", "operator", "os", "pathlib", "pprint", "random", "re", "shlex", "shutil", "statistics",
+        "string", "struct", "subprocess", "sys", "tempfile", "textwrap", "time", "typing", "uuid",
+    }
+)  # fmt: skip
+"""Standard modules whose import only binds a name. Importing any other module may change how unrelated code behaves."""
+_CLOCK_SKEW_S = 60.0
+"""How far the clock of a file server may lag behind."""
+_FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+class FunctionPackage:
+    """Collects the code that a function needs.
+
+    Args:
+        function: A workflow or a plain function. A job calls whatever its module has under its name.
+            With None, the package has only the `imports`.
+        entry: The workflow's file, if it has one.
+        directory: The workflow's directory. The default is that of `entry`, or the current one.
+        imports: The names of further modules to include, if they are local.
+
+    Attributes:
+        name: The field `function` of a job that calls it.
+
+    Raises:
+        InvalidRequestError: If the function cannot be packaged, or if a file has changed since it was imported.
+    """
+
+    def __init__(
+        self, function: Function | None, *,
+        entry: Path | None = None, directory: Path | None = None, imports: Iterable[str] = (),
+    ) -> None:  # fmt: skip
+        directory = directory or (Path.cwd() if entry is None else entry.absolute().parent)
+        name, self._files, used = function and _get_import_name(function), dict[str, bytes](), {*imports}
+        locate = cache(partial(_locate_module, directory if entry is None else entry.absolute().parent))
+        start = dict(_iter_start_files([function] if function and name else [], entry, locate))
+        if function and name is None:
+            name, content, pickled = pickle_function(function)
+            self._files[name.replace(":", "/")], used = content, used | pickled
+        self.name = name or ""
+        try:
+            self._modules = modules = find_modules(start, locate, used)
+            data = dict(_iter_package_files(modules, directory))
+            paths = {_get_archive_name(name, module): module for name, module in modules.items()}
+            files = {name: path.read_bytes() for name, path in data.items() if name not in paths}
+        except OSError as error:
+            raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
+        for name, module in modules.items():
+            _check_unchanged(name, module)
+        self._fingerprints = _Fingerprints(modules, files)
+        self._fingerprints.check_globals(self.name, used)
+        sources = data | {name: module.path for name, module in paths.items()}
+        origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
+        self._files |= files | {name: module.source for name, module in paths.items()}
+        self._files[ORIGINS_FILE] = json.dumps(origins).encode()
+
+    @cached_property
+    def fingerprint(self) -> str:
+        """The digest of all modules, which is the field `fingerprint` of a pickled function."""
+        return self._fingerprints.for_imports(self._modules)
+
+    def list_decorated(self) -> list[DecoratedFunction[..., Any]]:
+        """Return the tasks and workflows at the top level of the packaged modules that have been imported."""
+        loaded = filter(None, map(_get_loaded_module, self._modules))
+        found = (item for module in loaded for item in [*vars(module).values()] if isinstance(item, DecoratedFunction))
+        return [*dict.fromkeys(found)]
+
+    def list_keywords(self) -> list[dict[str, Any]]:
+        """Return each keyword argument in the packaged modules that is a literal `pip` or `conda`."""
+        found = []
+        for node in (node for tree in self._fingerprints.trees.values() for node in ast.walk(tree)):
+            if isinstance(node, ast.keyword) and node.arg in ("pip", "conda"):
+                with suppress(ValueError):
+                    found.append({node.arg: ast.literal_eval(node.value)})
+        return found
+
+    def build(self, constants: ConstantStore | None = None, software: Mapping[str, Json] | None = None) -> Upload:
+        """Return the package, with some large constants and with the contents of some requirements files."""
+        decorated = (
+            f"{name}:{node.name}"
+            for name, tree in self._fingerprints.trees.items()
+            for node in tree.body
+            if isinstance(node, _FUNCTION_NODES) and node.decorator_list
+        )
+        fingerprints = {name: self._fingerprints.for_name(name) for name in decorated}
+        fingerprints[""] = self.fingerprint
+        catalog = json.dumps({"fingerprints": fingerprints, "software": software or {}}, sort_keys=True).encode()
+        files = self._files | {CATALOG_FILE: catalog} | (constants.files if constants else {})
+        return Upload.from_contents(files, python=f"{system.get_host_name()}:{sys.executable}")
+
+
+def _get_import_name(function: Function) -> str | None:
+    """Return `module:qualname` for a function, or `None` if importing that name would not give the function."""
+    plain = inspect.unwrap(function)
+    module, qualname = getattr(plain, "__module__", None), getattr(plain, "__qualname__", "<unnamed>")
+    namespace = vars(sys.modules[module]) if module in sys.modules else getattr(plain, "__globals__", {})
+    if module is None or inspect.ismethod(plain) or get_module_name(module) == "__main__":
+        return None
+    if module == "__main__" and _is_in_main_block(plain):
+        return None
+    first, *attributes = qualname.split(".")
+    found = namespace.get(first)
+    for attribute in attributes:
+        found = getattr(found, attribute, None)
+    # A decorated task keeps its function in the attribute `function`.
+    wrappers = (found, getattr(found, "function", None))
+    is_same = any(wrapper is not None and inspect.unwrap(wrapper) is plain for wrapper in wrappers)
+    return f"{get_module_name(module)}:{qualname}" if is_same else None
+
+
+def _is_in_main_block(function: Function) -> bool:
+    """Return whether a script defines a function only when it is run, and not when it is imported."""
+    code = function.__code__
+    with suppress(OSError):
+        blocks = filter(_is_main_block, parse_source(Path(code.co_filename).read_bytes()).body)
+        return any(block.lineno <= code.co_firstlineno <= (block.end_lineno or 0) for block in blocks)
+    return False
+
+
+def _iter_start_files(
+    functions: Iterable[Function], entry: Path | None, locate: Callable[[str], list[Path]]
+) -> Iterator[tuple[str, Path]]:
+    """Yield the name and the file of the workflow's own module, and of each local module that defines a function."""
+    for name, module in [*sys.modules.items()] if entry is not None else ():
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if isinstance(file, str) and name != "__mp_main__" and entry is not None and Path(file).name == entry.name:
+            with suppress(OSError):
+                yield from [(get_module_name(name), entry.absolute())] if entry.samefile(file) else []
+    for function in map(inspect.unwrap, functions):
+        loaded = sys.modules.get(function.__module__)
+        file = (vars(loaded) if loaded else function.__globals__).get("__file__")
+        name = get_module_name(function.__module__)
+        if file and (_is_local(Path(file)) or locate(name)) and name.partition(".")[0] not in _OWN_PACKAGES:
+            yield name, Path(file).absolute()
+
+
+def _locate_module(directory: Path, name: str) -> list[Path]:
+    """Return the directories that contain a top-level module, if it is local."""
+    if name in _OWN_PACKAGES or name in sys.builtin_module_names or name == "__main__" or not name:
+        return []
+    try:
+        spec = importlib.util.find_spec(name)
+    except (ImportError, ValueError):
+        spec = None
+    if spec is None:  # A function may change `sys.path` before it imports the module.
+        return [directory, directory / "src"]
+    paths = spec.submodule_search_locations or ([spec.origin] if spec.has_location and spec.origin else [])
+    return [path.parent for path in (Path(path).absolute() for path in paths) if _is_local(path)]
+
+
+def find_project_root(file: Path | None) -> Path:
+    """Return the directory in which the tasks of a Python file work.
+
+    That is the nearest one with a `warrener.toml` or a `pyproject.toml`, or else the one from which the file is
+    imported. For a notebook, whose file is None, and for an installed module, the search starts at the current one.
+    """
+    start = Path.cwd() if file is None or not _is_local(file) else Path(os.path.abspath(file.parent))  # noqa: PTH100
+    for directory in (start, *start.parents):
+        for marker in (directory / "warrener.toml", directory / "pyproject.toml"):
+            with suppress(OSError):  # Another user's file in /tmp, for example, does not count.
+                if marker.stat().st_uid in (os.geteuid(), start.stat().st_uid):
+                    return directory
+    while file is not None and (start / "__init__.py").is_file() and start != start.parent:
+        start = start.parent
+    return start
+
+
+def _is_local(path: Path) -> bool:
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
+    return not (is_installed or any(path.is_relative_to(sysconfig.get_path(key)) for key in ("stdlib", "platstdlib")))
+
+
+def _get_archive_name(name: str, module: LocalModule) -> str:
+    return name.replace(".", "/") + ("/__init__.py" if module.is_package else ".py")
+
+
+def _iter_package_files(modules: Mapping[str, LocalModule], directory: Path) -> Iterator[tuple[str, Path]]:
+    """Yield the name and the path of every module and data file in the packages among the modules."""
+    packages = {name: module.path.parent for name, module in modules.items() if module.is_package}
+    excluded = [directory / "data", directory / "results"]
+    for name, root in packages.items():
+        if any(parent in packages for parent in list_with_parents(name)[:-1]):
+            continue
+        for file in list_tree_files(root, skip=excluded, strict=False):
+            path = root / file
+            if file.endswith(".py") and not all(part.isidentifier() for part in Path(file[:-3]).parts):
+                continue
+            if file.endswith(".py") or _is_package_data(path, file):
+                yield f"{name.replace('.', '/')}/{file}", path
+
+
+def _is_package_data(path: Path, name: str) -> bool:
+    parts = Path(name.lower()).parts
+    if "results" in parts[:-1] or any(fnmatchcase(part, pattern) for part in parts for pattern in _SECRET_PATTERNS):
+        return False
+    if path.is_symlink() or not path.is_file():
+        return False
+    if (is_large := path.stat().st_size > MAX_DATA_FILE_BYTES) and path.suffix not in (".pyc", ".ipynb"):
+        warnings.warn(
+            f"{path} is left out of the code package, because it is larger than {MAX_DATA_FILE_BYTES >> 20} MiB; "
+            "declare it in the inputs of the tasks that read it, or list it in .warrenerignore",
+            stacklevel=1,
+        )
+    return not is_large and path.suffix not in (".pyc", ".ipynb")
+
+
+# ── Making sure that the package has the code that was imported ────────────────────────────────────────────────
+
+
+def _get_loaded_module(name: str) -> types.ModuleType | None:
+    loaded = sys.modules.get("__main__" if name == get_module_name("__main__") else name)
+    return loaded if getattr(loaded, "__file__", None) else None
+
+
+def _check_unchanged(name: str, module: LocalModule) -> None:
+    """Raise `InvalidRequestError` if a loaded module's functions or literal constants differ from those in its file."""
+    if (loaded := _get_loaded_module(name)) is None:
+        return
+    if module.path.stat().st_ctime < _get_process_start_s():
+        return
+    # A test runner may compile its modules differently, for example to rewrite their assertions.
+    if not isinstance(getattr(loaded, "__loader__", None), importlib.machinery.SourceFileLoader):
+        return
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            current = {*_iter_code(compile(module.source, module.path, "exec", dont_inherit=True))}
+    except (SyntaxError, ValueError):
+        current = set()
+    edited = [
+        (function.__code__.co_firstlineno, function.__qualname__)
+        for function in _iter_functions(loaded)
+        if function.__code__.co_filename == loaded.__file__ and function.__code__ not in current
+    ]
+    for line, edited_name in [*edited, *_iter_edited_constants(parse_source(module.source), vars(loaded))]:
+        raise InvalidRequestError(
+            f"{module.path}:{line}: {edited_name} has been edited since it was imported, so its workflow may be out "
+            "of date; restart Python, or reload the module"
+        )
+
+
+def _iter_edited_constants(tree: ast.Module, namespace: Mapping[str, Any]) -> Iterator[tuple[int, str]]:
+    """Yield the line and the name of each top-level `NAME = literal` whose loaded value is different."""
+    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
+    assignments = Counter(node.id for node in names if isinstance(node.ctx, ast.Store))
+    for node in tree.body:
+        match node:
+            case (
+                ast.Assign(targets=[ast.Name(id=name)], value=ast.Constant(value=value))
+                | ast.AnnAssign(target=ast.Name(id=name), value=ast.Constant(value=value))
+            ) if assignments[name] == 1 and repr(namespace.get(name, value)) != repr(value):
+                yield node.lineno, name
+
+
+def _get_process_start_s() -> float:
+    """Return a Unix time shortly before this process started."""
+    age_s = system.get_uptime_s() - system.ProcessStatus(os.getpid()).started_s
+    return time.time() - age_s - _CLOCK_SKEW_S
+
+
+def _iter_code(code: types.CodeType) -> Iterator[types.CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _iter_code(constant)
+
+
+def _iter_functions(module: types.ModuleType) -> Iterator[types.FunctionType]:
+    """Yield the functions and methods that a module has under their own names, without their decorators."""
+    classes = [item for item in vars(module).values() if type(item) is type and item.__module__ == module.__name__]
+    for owner in (module, *classes):
+        for name, item in [*vars(owner).items()]:
+            plain = item
+            for _ in range(10):
+                plain = inspect.getattr_static(plain, "__wrapped__", plain)
+            if isinstance(plain, types.FunctionType) and plain.__code__.co_name == name:
+                yield plain
+
+
+# ── Functions without a file ─────────────────────────────────────────────────────────────────────────────────
+
+
+def pickle_function(function: Function) -> tuple[str, bytes, frozenset[str]]:
+    """Pickle a function with the classes that its values may have.
+
+    Returns:
+        Its name for a job, the content of the file with that name, and the modules that it needs.
+    """
+    used, script = set[str](), get_module_name("__main__")
+
+    def reduce(item: Any) -> Any:
+        if isinstance(item, types.CodeType):
+            used.update(item.co_names)  # These include the modules that the function imports itself.
+        elif isinstance(item, types.ModuleType):
+            used.add(item.__name__)
+        elif (
+            isinstance(item, (type, types.FunctionType))
+            and item.__module__ != "__main__"
+            and "<" not in item.__qualname__
+        ):
+            used.add(item.__module__ or "")  # It is pickled by reference.
+        elif isinstance(item, type) and item.__module__ == "__main__" and "<" not in item.__qualname__:
+            used.add(script)
+        elif isinstance(item, DecoratedFunction):
+            used.add(item.__module__)
+        return NotImplemented
+
+    dump = partial(pickling.dump, reduce=reduce)
+    classes = {}
+    for name, item in [*vars(sys.modules["__main__"]).items()] if script == "__main__" else ():
+        if get_class_tag(item) and item.__module__ == "__main__":
+            with suppress(Exception):  # A class that the function uses fails again below.
+                dump(item)
+                classes[name] = item
+    try:
+        content = dump((function, classes))
+    except Exception as error:
+        function = function.func if isinstance(function, partial) else function
+        raise InvalidRequestError(
+            f"the function {getattr(function, '__name__', function)} cannot be sent to a worker: {error}; create "
+            "connections, locks and open files inside the function, or move the function to a module"
+        ) from error
+    return f"{PICKLED_MODULE}:{get_python_tag()}_f{hashlib.sha256(content).hexdigest()}", content, frozenset(used)
+
+
+# ── Fingerprints for the result cache ────────────────────────────────────────────────────────────────────────
+
+
+class _Fingerprints:
+    """Computes digests of the code that functions can reach.
+
+    Of the function's own module, the digest covers everything except the `__main__` block, and the top-level functions
+    and imports of `_INERT_MODULES` that the function never names. It covers the modules that this code imports
+    entirely, and the classes of all other modules, because an argument may be an instance of any of them. Comments and
+    formatting do not count.
+    """
+
+    def __init__(self, modules: Mapping[str, LocalModule], data_files: Mapping[str, bytes]) -> None:
+        self._modules = modules
+        self.trees = {name: parse_source(module.source) for name, module in modules.items()}
+        self._dump = cache(ast.dump)
+        # The files include the modules of a package that nothing imports by name.
+        is_dynamic = any(_DYNAMIC_IMPORT_PATTERN.search(module.source) for module in modules.values())
+        self._data = [
+            (name, hashlib.sha256(content).hexdigest())
+            for name, content in sorted(data_files.items())
+            if is_dynamic or not name.endswith(".py")
+        ]
+
+    def for_name(self, function: str) -> str:
+        """Return the fingerprint of the function `module:qualname`."""
+        module, _, qualname = function.partition(":")
+        return self._compute({module: qualname.partition(".")[0]}, list_with_parents(module)[:-1])
+
+    def for_imports(self, imports: Iterable[str]) -> str:
+        """Return the fingerprint of the modules that a pickled function uses."""
+        return self._compute({}, imports)
+
+    def _select(
+        self, functions: Mapping[str, str], imports: Iterable[str]
+    ) -> tuple[dict[str, list[ast.stmt]], set[str]]:
+        """Return the statements that some functions and imports can reach, and the modules that count entirely."""
+        covered, pending = dict[str, list[ast.stmt]](), [*imports]
+        for name, tree in self.trees.items():
+            if name in functions or any(isinstance(node, ast.ClassDef) for node in tree.body):
+                covered[name] = _select_statements(tree, functions.get(name))
+                package = name if self._modules[name].is_package else name.rpartition(".")[0]
+                pending += iter_imports(ast.Module(covered[name], []), package)
+        whole = set[str]()
+        while pending:
+            for name in {*list_with_parents(pending.pop())}.intersection(self._modules) - whole:
+                whole.add(name)
+                covered[name] = self.trees[name].body
+                pending += self._modules[name].imports
+        return covered, whole
+
+    def _compute(self, functions: Mapping[str, str], imports: Iterable[str]) -> str:
+        covered, whole = self._select(functions, imports)
+        inert = _INERT_MODULES.difference(self._modules)  # A local module can have the name of a standard one.
+        covered |= {name: _drop_unused_imports(covered[name], inert) for name in covered.keys() - whole}
+        code = [(name, [*map(self._dump, body)]) for name, body in sorted(covered.items())]
+        return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
+
+    def check_globals(self, function: str, imports: Iterable[str]) -> None:
+        """Raise `InvalidRequestError` if a function can read a variable that has been changed since it was imported.
+
+        `imports` are the modules that it uses if it is pickled.
+        """
+        module, _, qualname = function.partition(":")
+        covered, _ = self._select({module: qualname.partition(".")[0]}, [*imports, *list_with_parents(module)[:-1]])
+        statements = {name: [node for node in body if not _is_main_block(node)] for name, body in covered.items()}
+        code = JobCode(frozenset(node for body in statements.values() for node in body))
+        for name, body in statements.items():
+            if (loaded := _get_loaded_module(name)) is None:
+                continue
+            blocks = [*filter(_is_main_block, self.trees[name].body)] if loaded.__name__ == "__main__" else []
+            for line, variable in code.iter_changed(body, blocks, vars(loaded)):
+                raise InvalidRequestError(
+                    f"{self._modules[name].path}:{line}: {variable} has been changed since the import, but tasks "
+                    "import the module in another process and would not see that; pass the value as an argument"
+                )
+
+
+def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]:
+    """Return the top-level statements of a module that can affect one of its functions, or its classes."""
+    body = [node for node in tree.body if not _is_main_block(node)]
+    optional = [node for node in body if isinstance(node, _FUNCTION_NODES) and _has_no_effect(node)]
+    selected, names = {*body}.difference(optional), {function}
+    new = [*selected]
+    while True:
+        names |= {getattr(node, "id", None) or getattr(node, "attr", None) for top in new for node in ast.walk(top)}
+        if not names.isdisjoint(_DYNAMIC_LOOKUPS):
+            return body
+        if not (new := [node for node in optional if node.name in names and node not in selected]):
+            return [node for node in body if node in selected]
+        selected.update(new)
+
+
+def _drop_unused_imports(body: list[ast.stmt], inert: frozenset[str]) -> list[ast.stmt]:
+    """Return a module's statements without the names that they import from the `inert` modules and never mention."""
+    words = set[str | None]()
+    for node in (node for statement in body for node in ast.walk(statement)):
+        words.add(getattr(node, "id", None) or getattr(node, "attr", None))
+        if isinstance(node, ast.Constant) and isinstance(node.value, str):  # It may be an annotation or an expression.
+            words.update(re.findall(r"\w+", node.value))
+    if not words.isdisjoint({*_DYNAMIC_LOOKUPS, "locals", "dir", "f_globals", "__dict__"}):
+        return body
+
+    def is_needed(module: str | None, alias: ast.alias) -> bool:
+        return module not in inert or alias.asname is not None or alias.name == "*" or alias.name in words
+
+    kept = list[ast.stmt]()
+    for statement in body:
+        if isinstance(statement, ast.Import):
+            names = [alias for alias in statement.names if is_needed(alias.name, alias)]
+            kept += [ast.Import(names)] if names else []
+        elif isinstance(statement, ast.ImportFrom) and not statement.level:
+            names = [alias for alias in statement.names if is_needed(statement.module, alias)]
+            kept += [ast.ImportFrom(statement.module, names, 0)] if names else []
+        else:
+            kept.append(statement)
+    return kept
+
+
+def _is_main_block(node: ast.stmt) -> bool:
+    return isinstance(node, ast.If) and not node.orelse and ast.unparse(node.test) == "__name__ == '__main__'"
+
+
+def _has_no_effect(node: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
+    """Return whether defining a function only binds its name. An unknown decorator could register it somewhere."""
+    called = (decorator.func if isinstance(decorator, ast.Call) else decorator for decorator in node.decorator_list)
+    return all(ast.unparse(name).rpartition(".")[2] in ("task", "workflow", "cache", "lru_cache") for name in called)

@@ -1,0 +1,289 @@
+"""Builds the definition of a Python workflow from its signature and its decorator, without calling the function.
+
+The definition has a single task, the driver, which executes the function on a worker. See `warrener.sdk.driver`.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json
+from warrener.core.task_queues import LOCAL_TARGET
+from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
+from warrener.fs.confined_reader import ConfinedFileReader
+from warrener.packaging.function_packages import FunctionPackage, find_project_root
+from warrener.packaging.python_parameters import WorkflowParameter, get_main_type, list_parameters
+from warrener.packaging.uploads import Upload
+from warrener.packaging.user_code import locate_function
+from warrener.sdk.conversion import describe_type
+from warrener.sdk.decorators import WorkflowFunction
+from warrener.sdk.driver import DRIVER_TASK
+from warrener.sdk.encoding import TAG, VALUE, SerializationError
+from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
+from warrener.sdk.storage import ConstantStore
+from warrener.sdk.task_fields import (
+    ENVIRONMENT_OPTIONS,
+    FieldBuilder,
+    apply_defaults,
+    as_list,
+    describe,
+    drop_empty,
+    get_software_key,
+    iter_fields,
+    quote,
+    to_json,
+)
+from warrener.workflows.loader import inline_software_files
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.params import ParamSpec, parse_params, resolve_params
+
+_DRIVER_FIELDS = {
+    "is_driver": True,
+    "target": LOCAL_TARGET,
+    "cache": False,
+    "expected_duration": 0.1,
+    "retries": {"count": 3, "delay": 0, "on": ["exit"]},  # Its process may be killed in the middle of a turn.
+}
+_PLACEHOLDER_OPTIONS = ("inputs", "outputs", "awaits", "produces", "limits", "cache", "needs")
+"""The options that cannot be checked without the arguments of a call."""
+
+
+@dataclass(frozen=True)
+class PythonDefinition:
+    """The definition of a Python workflow, which has not been validated yet."""
+
+    definition: dict[str, Json]
+    package: Upload
+    params: dict[str, Json]
+    """The parameter values of the run, including the defaults."""
+
+
+class DefinitionBuilder:
+    """Builds the definition of one workflow. Every method raises `InvalidWorkflowError` with the user's line."""
+
+    def __init__(self, workflow: WorkflowFunction[..., Any]) -> None:
+        self._workflow, self._settings = workflow, workflow.settings
+        self._location, self._parameters = locate_function(workflow.function), list_parameters(workflow.function)
+        self._declarations: dict[str, Json] = {}
+        self._undeclared: dict[str, ValueError] = {}
+        """Why each of the other parameters can be given only from Python."""
+        for name, parameter in self._parameters.items():
+            try:
+                self._declarations[name] = parameter.declare()
+            except ValueError as error:
+                self._undeclared[name] = error
+
+    @property
+    def file(self) -> Path | None:
+        """The file that defines the workflow, or None in a notebook or the REPL."""
+        namespace = inspect.unwrap(self._workflow.function).__globals__
+        return Path(file).absolute() if (file := namespace.get("__file__")) and Path(file).is_file() else None
+
+    @property
+    def directory(self) -> Path:
+        """The workflow's directory."""
+        return find_project_root(self.file)
+
+    def declare_params(self) -> dict[str, ParamSpec]:
+        """Return the parameters that the signature declares."""
+        problems: list[ValidationProblem] = []
+        declared = parse_params(self._declarations, problems)
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems, lambda path: f"{self._location}: {format_path(path)}"))
+        return declared
+
+    def to_params(self, values: Mapping[str, Any]) -> dict[str, Json]:
+        """Convert Python values to parameter values. Unknown names are kept, and reported by `build`."""
+        known = {name: value for name, value in values.items() if name in self._parameters}
+        return {**values, **self._convert_each(known, WorkflowParameter.to_json)}
+
+    def to_arguments(self, params: Mapping[str, Json]) -> dict[str, Any]:
+        """Convert the parameter values of a run to the arguments of the function."""
+        return self._convert_each(resolve_params(self.declare_params(), params), WorkflowParameter.from_json)
+
+    def build(self, arguments: Mapping[str, Any] | None, *, is_remote: bool = False) -> PythonDefinition:
+        """Return the definition, with the parameter values of one run if `arguments` are given.
+
+        `is_remote` says whether the jobs run on another host than the workflow function.
+        """
+        constants = ConstantStore()
+        fixed = self._encode_constants(arguments or {}, constants)
+        declarations = {name: fields for name, fields in self._declarations.items() if name not in fixed}
+        params: dict[str, Json] = {}
+        if arguments is not None:
+            given = self.to_params({name: value for name, value in arguments.items() if name not in fixed})
+            declared = {name: spec for name, spec in self.declare_params().items() if name in declarations}
+            self._convert_each(params := resolve_params(declared, given), WorkflowParameter.from_json)
+        package = FunctionPackage(self._workflow, entry=self.file, directory=self.directory)
+        software = self._read_software_files(package)
+        self._check_task_options(package, software)
+        with self._locate_errors():
+            header = self._build_header()
+            triggers = drop_empty({"schedule": self._build_schedule(), "on": self._build_dataset_trigger()})
+            fields = FieldBuilder(self._get_driver_options(is_remote=is_remote), {}, id).build_job_fields(software)
+        kwargs = {
+            name: {TAG: "data", VALUE: f"{{{{ params[{quote(name)}] }}}}", "as": describe_type(parameter.hint)}
+            for name, parameter in self._parameters.items()
+            if name in declarations
+        }
+        upload = package.build(constants, software)
+        driver = {**fields, **_DRIVER_FIELDS, "function": package.name, "kwargs": kwargs | fixed}
+        definition = {**header, **drop_empty({"params": declarations}), **triggers, "code": upload.code}
+        return PythonDefinition(definition | {"tasks": {DRIVER_TASK: driver}}, upload, params)
+
+    def locate(self, path: JsonPath) -> str:
+        """Format a field of the definition as the line of the workflow and the name of its option."""
+        match path:
+            case ("tasks", _, *rest):
+                path = ("driver", *rest)
+            case ("workflow", *rest):
+                path = ("name", *rest)
+        return f"{self._location}: {format_path(path)}" if path else self._location
+
+    def _encode_constants(self, arguments: Mapping[str, Any], constants: ConstantStore) -> dict[str, Json]:
+        """Return the encoded form of those arguments that cannot be parameters."""
+        encoder, fixed = Encoder(constants, for_definition=True), dict[str, Json]()
+        for name, parameter in self._parameters.items():
+            if name not in arguments:
+                if name in self._undeclared and parameter.default is inspect.Parameter.empty:
+                    raise InvalidWorkflowError([f"{self._location}: parameter {name}: {self._undeclared[name]}"])
+                continue
+            with suppress(ValueError):
+                if name in self._declarations:
+                    parameter.to_json(arguments[name])
+                    continue
+            try:
+                fixed[name] = encoder.encode(arguments[name], INLINE_ITEM_BYTES, name=f"parameter {name}")
+            except SerializationError as error:
+                raise InvalidWorkflowError([f"{self._location}: {error}"]) from None
+        return fixed
+
+    def _get_driver_options(self, *, is_remote: bool) -> dict[str, Any]:
+        """Return the options of the driver. It has the environment of the tasks if they run in the same place."""
+        defaults: Mapping[str, Any] = self._settings.get("defaults") or {}
+        has_other_host = is_remote or defaults.get("target") not in (None, LOCAL_TARGET)
+        shared = ("env", "secrets", "priority", "task_class", *(() if has_other_host else ENVIRONMENT_OPTIONS))
+        options = apply_defaults({name: defaults.get(name) for name in shared}, self._settings.get("driver") or {})
+        return options | {"inputs": self._settings.get("inputs")}
+
+    def _read_software_files(self, package: FunctionPackage) -> dict[str, Json]:
+        """Return the contents of the requirements files that options name, which a worker may be unable to read."""
+        software, reader = dict[str, Json](), ConfinedFileReader(self.directory)
+        for location, options in [*self._iter_options(package), *(("", one) for one in package.list_keywords())]:
+            for name in (name for name in ("pip", "conda") if options.get(name)):
+                problems, value = list[ValidationProblem](), to_json(options[name])
+                inlined = inline_software_files({"defaults": {name: value}}, reader, problems)["defaults"][name]
+                if problems and location:
+                    raise InvalidWorkflowError([f"{location}: {name}: {problem.message}" for problem in problems])
+                if inlined != value and not problems:
+                    software[get_software_key(name, value)] = inlined
+        return software
+
+    def _iter_options(self, package: FunctionPackage) -> Iterator[tuple[str, Mapping[str, Any]]]:
+        """Yield the task options in the decorators of the packaged modules, each after its line."""
+        for item in (self._workflow, *package.list_decorated()):
+            location, settings = f"{locate_function(item.function)}: {item.__name__}", dict[str, Any](item.settings)
+            if isinstance(item, WorkflowFunction):
+                yield from ((location, settings.get(name) or {}) for name in ("defaults", "driver"))
+            else:
+                yield location, settings
+
+    def _check_task_options(self, package: FunctionPackage, software: Mapping[str, Json]) -> None:
+        """Report an invalid option now, and not only when the run makes the call."""
+        checked = set[str]()
+        for location, options in self._iter_options(package):
+            known = {name: value for name, value in options.items() if name not in _PLACEHOLDER_OPTIONS}
+            try:
+                fields = FieldBuilder(known, {}, id).build_job_fields(software)
+            except ValueError as error:
+                raise InvalidWorkflowError([f"{location}: {error}"]) from None
+            if fields and (text := json.dumps(fields)) not in checked:
+                checked.add(text)
+                task = {"function": "module:function", **fields}
+                WorkflowDefinition.parse(
+                    {"workflow": "w", "tasks": {"t": task}}, locate=partial(_locate_option, location)
+                )
+
+    def _build_header(self) -> dict[str, Json]:
+        concurrency = self._settings.get("concurrency")
+        return drop_empty({
+            "workflow": self._workflow.name,
+            "description": describe(self._workflow),
+            "publish": to_json(self._settings.get("publish")),
+            "concurrency": None if concurrency is None else {"key": self._workflow.name, "max": concurrency},
+            "max_parallel": self._settings.get("max_parallel"),
+            "notify": to_json(self._settings.get("notify")),
+        })  # fmt: skip
+
+    def _build_schedule(self) -> dict[str, Json] | None:
+        schedule, name = self._settings.get("schedule"), self._settings.get("logical_date")
+        if schedule is None:
+            for option in ("logical_date", "zone"):
+                if self._settings.get(option) is not None:
+                    raise ValueError(f'{option} requires a schedule, such as schedule="0 2 * * *"')
+            return None
+        kind = "every" if isinstance(schedule, timedelta) else "cron"
+        fields: dict[str, Json] = to_json(schedule if isinstance(schedule, Mapping) else {kind: schedule})
+        if name is not None:
+            is_time = self._get_type(name, "logical_date") is datetime
+            fields["params"] = {
+                **fields.get("params", {}),
+                name: "{{ logical }}" if is_time else "{{ logical | date }}",
+            }
+        return fields | drop_empty({"zone": self._settings.get("zone")})
+
+    def _build_dataset_trigger(self) -> dict[str, Json] | None:
+        patterns, all_params = [], []
+        for path in as_list(self._settings.get("on")):
+            dataset, *segments = path.split("/")
+            params = {}
+            for n, segment in enumerate(segments):
+                match [*iter_fields(segment)]:
+                    case [("", str(name), "")]:
+                        convert = {int: " | int", float: " | float"}.get(self._get_type(name, "on"), "")
+                        params[name], segments[n] = f"{{{{ announcement.segments[{n}]{convert} }}}}", "*"
+                    case fields if any(name is not None for _, name, _ in fields):
+                        raise ValueError('on: a placeholder must be a whole segment, as in "sales/{day}"')
+            patterns.append("/".join([dataset, *segments]))
+            all_params.append(params)
+        if any(params != all_params[0] for params in all_params):
+            raise ValueError("on: all data sets must have the same placeholders in the same segments")
+        return drop_empty({"datasets": patterns, "params": all_params[0]}) if patterns else None
+
+    def _get_type(self, name: str, option: str) -> Any:
+        if name not in self._parameters:
+            raise ValueError(f"{option}: the workflow has no parameter {name!r}{suggest_name(name, self._parameters)}")
+        return get_main_type(self._parameters[name].hint)
+
+    def _convert_each(
+        self, values: Mapping[str, Any], convert: Callable[[WorkflowParameter, Any], Any]
+    ) -> dict[str, Any]:
+        converted, problems = {}, []
+        for name, value in values.items():
+            try:
+                converted[name] = convert(self._parameters[name], value)
+            except ValueError as error:
+                problems.append(f"{self._location}: parameter {name}: {error}")
+        if problems:
+            raise InvalidWorkflowError(problems)
+        return converted
+
+    @contextmanager
+    def _locate_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except ValueError as error:
+            raise InvalidWorkflowError([f"{self._location}: {self._workflow.__name__}: {error}"]) from None
+
+
+def _locate_option(location: str, path: JsonPath) -> str:
+    return f"{location}: {format_path(tuple(part for part in path[2:] if part != 'resources'))}"

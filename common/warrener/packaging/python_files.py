@@ -1,0 +1,95 @@
+"""Imports a Python file, and finds the workflows that it defines."""
+
+from __future__ import annotations
+
+import importlib
+import importlib.util
+import sys
+from importlib.machinery import PathFinder, SourceFileLoader
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Any
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.validation_messages import suggest_name
+from warrener.packaging.function_packages import find_project_root
+from warrener.packaging.user_code import convert_user_error, is_user_file
+from warrener.sdk.decorators import WorkflowFunction
+from warrener.workflows.loader import read_source_file
+
+
+class _UncachedLoader(SourceFileLoader):
+    """Ignores `__pycache__`, which misses an edit that keeps the file's size and happens within the same second."""
+
+    def get_code(self, fullname: str) -> CodeType:  # noqa: ARG002
+        return self.source_to_code(self.get_data(self.path), self.path)
+
+
+def list_workflows(path: Path) -> list[WorkflowFunction[..., Any]]:
+    """Import a file, and return the workflows that it defines or, if there are none, those that it imports.
+
+    Raises:
+        InvalidWorkflowError: If the file cannot be imported or has no workflows.
+    """
+    module = import_file(path)
+    found = [*dict.fromkeys(value for value in vars(module).values() if isinstance(value, WorkflowFunction))]
+    if not found:
+        raise InvalidWorkflowError([f"{path}: there is no workflow; decorate a top-level function with @workflow"])
+    return [workflow for workflow in found if workflow.__module__ == module.__name__] or found
+
+
+def select_workflows(
+    path: Path, workflows: list[WorkflowFunction[..., Any]], name: str | None
+) -> list[WorkflowFunction[..., Any]]:
+    """Return the workflow with this name or function name, or else all whose functions do not begin with `_`.
+
+    Raises:
+        InvalidWorkflowError: If there is no such workflow.
+    """
+    if name is None:
+        return [workflow for workflow in workflows if not workflow.__name__.startswith("_")] or workflows
+    if found := [workflow for workflow in workflows if name in (workflow.name, workflow.__name__)]:
+        return found
+    names = [workflow.name for workflow in workflows]
+    raise InvalidWorkflowError(
+        [f"{path}: there is no workflow {name!r}; the file defines {', '.join(names)}{suggest_name(name, names)}"]
+    )
+
+
+def find_module_file(name: str) -> Path | None:
+    """Return the file of a module in the current project, or of an installed one. Nothing is imported."""
+    root, (top, *parts) = find_project_root(None), name.split(".")
+    spec = PathFinder.find_spec(top, [str(Path.cwd()), str(root), str(root / "src")])
+    spec = spec if spec and spec.origin else importlib.util.find_spec(top) or spec
+    for part in parts:
+        spec = spec and PathFinder.find_spec(part, [*(spec.submodule_search_locations or ())])
+    return Path(spec.origin) if spec and spec.origin and spec.origin.endswith(".py") else None
+
+
+def import_file(path: Path) -> ModuleType:
+    """Import a file afresh, under the name that it has in its package, and make its neighbours importable."""
+    read_source_file(path, str(path))
+    file = path.absolute()
+    root, parts = file.parent, [] if file.stem == "__init__" else [file.stem.replace(".", "_")]
+    while (root / "__init__.py").is_file() and root.name.isidentifier():
+        root, parts = root.parent, [root.name, *parts]
+    name = ".".join(parts)
+    if not is_user_file(str(file)) and str(root) in sys.path:  # It is installed.
+        return importlib.import_module(name)
+    loaded = sys.modules.get(parts[0])
+    if parts[0] in ("warrener", "__main__") or (loaded and not is_user_file(getattr(loaded, "__file__", "<frozen >"))):
+        raise InvalidWorkflowError([f"{path}: Python already has a module named {parts[0]}; rename the file"])
+    sys.path[:] = [str(root), *(entry for entry in sys.path if entry != str(root))]
+    importlib.invalidate_caches()
+    spec = importlib.util.spec_from_file_location(name, file, loader=_UncachedLoader(name, str(file)))
+    assert spec is not None
+    assert spec.loader is not None
+    try:
+        if package := name.rpartition(".")[0]:
+            importlib.import_module(package)
+        module = sys.modules[name] = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(module)
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's code can raise anything
+        sys.modules.pop(name, None)
+        raise (error if isinstance(error, InvalidWorkflowError) else convert_user_error(error, str(file))) from None
+    return module

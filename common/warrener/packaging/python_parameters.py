@@ -1,0 +1,140 @@
+"""Derives the parameters of a workflow from the signature of its function.
+
+A parameter is stored as JSON and converted to the annotated type, whether it comes from Python, from the command line
+or from a schedule. A value that would not survive that, such as a data frame, becomes a constant of the code instead.
+"""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from types import NoneType, UnionType
+from typing import Any
+from uuid import UUID
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json
+from warrener.packaging.user_code import locate_function
+from warrener.sdk.conversion import convert, describe_type, get_field_types
+from warrener.sdk.encoding import SerializationError
+from warrener.sdk.serialization import to_plain_json
+from warrener.workflows.spec.params import ParamType
+
+_PARAM_TYPES: tuple[tuple[tuple[type, ...], ParamType], ...] = (
+    ((bool,), "boolean"),
+    ((int,), "integer"),
+    ((float, timedelta), "number"),
+    ((str, bytes, date, time, PurePath, UUID, Decimal), "string"),
+    ((Mapping,), "object"),
+    ((Sequence, AbstractSet), "list"),
+)
+
+
+@dataclass(frozen=True)
+class WorkflowParameter:
+    """One parameter of a workflow function."""
+
+    name: str
+    hint: Any
+    """The annotated type, or else the type of the default, or else `Any`."""
+    default: Any
+    """The default, or `inspect.Parameter.empty`."""
+
+    @property
+    def is_optional(self) -> bool:
+        """Whether None is a valid value."""
+        return not {Any, NoneType}.isdisjoint(list_alternatives(self.hint))
+
+    def declare(self) -> dict[str, Json]:
+        """Return the entry for `params`. Raise `ValueError` if the type or the default is not supported."""
+        describe_type(self.hint)
+        fields = _declare_type(get_main_type(self.hint))
+        if self.default is not inspect.Parameter.empty:
+            return {**fields, "default": self.to_json(self.default)}
+        return {**fields, "required": NoneType not in list_alternatives(self.hint)}
+
+    def to_json(self, value: Any) -> Json:
+        """Return a Python value as JSON. Raise `ValueError` if converting that back would not give the same value."""
+        found = to_plain_json(value)
+        # Text and other JSON are accepted as they would be on the command line.
+        if found != value and not _is_equivalent(self.from_json(found), value):
+            name = type(value).__name__
+            raise ValueError(
+                f"this {name} would not reach the tasks unchanged; annotate the parameter with its full type"
+            )
+        return found
+
+    def from_json(self, value: Json) -> Any:
+        """Convert JSON to the annotated type. Raise `ValueError` if it does not fit."""
+        if value is None and not self.is_optional:
+            raise ValueError("None is not allowed; to allow it, annotate the parameter with `… | None`")
+        return convert(value, describe_type(self.hint))
+
+
+def _is_equivalent(converted: Any, given: Any) -> bool:
+    if isinstance(converted, (list, tuple)) and isinstance(given, (list, tuple, range)):
+        return len(converted) == len(given) and all(map(_is_equivalent, converted, given))
+    return bool(converted == given) or (isinstance(given, PurePath) and converted == str(given))
+
+
+def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter]:
+    """Return the parameters of a workflow function by name, or raise `InvalidWorkflowError`."""
+    hints, found = get_field_types(inspect.unwrap(function)), {}
+    for name, parameter in inspect.signature(function).parameters.items():
+        problem = None
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            problem = "a workflow cannot take *args or **kwargs; use a list or a dict"
+        elif name not in hints and parameter.annotation is not parameter.empty:
+            problem = f"the type {parameter.annotation} is not defined at the top level of the module; import it there"
+        if problem:
+            raise InvalidWorkflowError([f"{locate_function(function)}: parameter {name}: {problem}"])
+        default = parameter.default
+        hint = hints.get(name, Any if default is parameter.empty or default is None else type(default))
+        found[name] = WorkflowParameter(name, typing.Optional[hint] if default is None else hint, default)  # noqa: UP045
+    return found
+
+
+def list_alternatives(hint: Any) -> list[Any]:
+    """Return the members of a union, or else the type itself, without `Annotated`, `NewType` and aliases."""
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if origin is typing.Annotated:
+        return list_alternatives(arguments[0])
+    if origin in (typing.Union, UnionType):
+        return [option for argument in arguments for option in list_alternatives(argument)]
+    if origin is typing.Literal and None in arguments:
+        return [hint, NoneType]
+    inner = getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None)
+    return [hint] if inner is None else list_alternatives(inner)
+
+
+def get_main_type(hint: Any) -> Any:
+    """Return `X` for `X` and for `X | None`, and `Any` for other unions."""
+    options = [option for option in list_alternatives(hint) if option is not NoneType]
+    return options[0] if len(options) == 1 else Any
+
+
+def _declare_type(hint: Any) -> dict[str, Json]:
+    cls = typing.get_origin(hint) or hint
+    if cls is typing.Literal or (isinstance(cls, type) and issubclass(cls, Enum)):
+        choices = [to_plain_json(choice) for choice in typing.get_args(hint) or hint if choice is not None]
+        types = {type(choice) for choice in choices}
+        return {**(_declare_type(types.pop()) if len(types) == 1 else {}), "choices": choices}
+    if cls is date:
+        return {"type": "date"}
+    if cls in (Any, object) or not isinstance(cls, type):
+        return {}
+    if any(hasattr(cls, name) for name in ("__dataclass_fields__", "_fields", "model_fields")):
+        return {} if issubclass(cls, tuple) else {"type": "object"}
+    for classes, name in _PARAM_TYPES:
+        if issubclass(cls, classes) or (name == "list" and issubclass(list, cls)):
+            return {"type": name}
+    raise SerializationError(
+        f"a {cls.__name__} has no form as JSON, so it can be passed only from Python; take a path or a name instead"
+    )

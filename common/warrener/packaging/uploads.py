@@ -1,0 +1,240 @@
+"""Describes the files that a client uploads with a workflow, and finds those that workers cannot read in place.
+
+An upload is a manifest with the contents that it lists. It can combine three things: the modules of a Python workflow,
+a whole directory or commit that the user has named, and the files that the workflow reads from its own directory.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import stat
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_url, normalize_path
+from warrener.files.digests import DigestCache
+from warrener.files.manifest import FUNCTIONS_DIR, Entry, Manifest, is_inner_path, is_selected, iter_parents
+from warrener.packaging.source_trees import IGNORE_FILE, list_tree_files
+
+if TYPE_CHECKING:
+    from warrener.workflows.planning.definition import WorkflowDefinition
+
+_FIXED_MTIME_NS = 946_684_800 * 10**9
+"""The time of files that have none of their own. It is in 2000, because some archive formats reject 1970."""
+
+
+@dataclass(frozen=True, eq=False)
+class Upload:
+    """Files to upload. The fields after `contents` are those of the workflow's `code`."""
+
+    manifest: Manifest
+    """A file is read from its `source`, unless `contents` has it."""
+    contents: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    """The contents that are in memory, by digest."""
+    source: str = ""
+    python: str = ""
+    directory: str = ""
+
+    @classmethod
+    def from_contents(cls, files: Mapping[str, bytes], *, python: str = "") -> Upload:
+        """Return an upload of files that are in memory, by path. With `python`, they are the modules of functions."""
+        prefix = f"{FUNCTIONS_DIR}/" if python else ""
+        digests = {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
+        entries = [
+            Entry(prefix + name, "file", 0o644, _FIXED_MTIME_NS, len(content), digests[name])
+            for name, content in files.items()
+        ]
+        contents = {digests[name]: content for name, content in files.items()}
+        return cls(Manifest(entries if python else _add_directories(entries)), contents, python=python)
+
+    @cached_property
+    def manifest_bytes(self) -> bytes:
+        return self.manifest.to_bytes()
+
+    @cached_property
+    def digest(self) -> str:
+        return hashlib.sha256(self.manifest_bytes).hexdigest()
+
+    @property
+    def code(self) -> dict[str, str]:
+        """The value of the `code` field for a workflow that uses these files."""
+        fields = {"digest": self.digest, "source": self.source, "python": self.python, "directory": self.directory}
+        return {name: value for name, value in fields.items() if value}
+
+    @property
+    def paths(self) -> list[str]:
+        """The paths of the files that can be inputs."""
+        return [entry.path for entry in self.manifest if entry.digest and not is_selected(entry.path, FUNCTIONS_DIR)]
+
+    @property
+    def modules(self) -> dict[str, bytes]:
+        """The files of a Python workflow's functions, by their paths below the import root."""
+        files = (entry for entry in self.manifest.select(FUNCTIONS_DIR) if entry.digest)
+        return {entry.path.removeprefix(f"{FUNCTIONS_DIR}/"): self.contents[entry.digest] for entry in files}
+
+
+def get_digest_cache() -> DigestCache:
+    """Return the digests that this user's commands remember, so that they read an unchanged file only once."""
+    return DigestCache(Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "warrener", "digests"))  # noqa: PTH111
+
+
+def read_directory(directory: Path, commit: str = "") -> Upload:
+    """Return an upload of the files in a directory, except those that git or `.warrenerignore` ignores.
+
+    Args:
+        directory: The directory.
+        commit: The git source of which it is a temporary checkout, if it is one.
+
+    Raises:
+        InvalidRequestError: If a file cannot be uploaded, or if there is none.
+    """
+    directory, entries, contents = Path(os.path.realpath(directory)), list[Entry](), dict[str, bytes]()
+    try:
+        for name in sorted(names := {*list_tree_files(directory)}):
+            real = Path(os.path.realpath(directory / name))
+            if (
+                not real.is_relative_to(directory)
+                or not real.is_file()
+                or str(real.relative_to(directory)) not in names
+            ):
+                raise InvalidRequestError(
+                    f"{name} is neither a file nor a link to another uploaded file; exclude it in {IGNORE_FILE}"
+                )
+            mode = real.stat().st_mode
+            if commit:
+                content = real.read_bytes()
+                contents[digest := hashlib.sha256(content).hexdigest()] = content
+                mode = 0o755 if mode & stat.S_IXUSR else 0o644
+                entries.append(Entry(name, "file", mode, _FIXED_MTIME_NS, len(content), digest))
+            else:
+                entries.append(Entry(name, "file", mode & 0o777, source=str(real)))
+    except OSError as error:
+        raise InvalidRequestError(f"{error.filename} cannot be uploaded: {error.strerror}") from error
+    if not entries:
+        raise InvalidRequestError(
+            f"{commit or directory} has no files to upload; specify the directory that contains the jobs' code"
+        )
+    return Upload(Manifest(_add_directories(_add_digests(entries))), contents, commit)
+
+
+def replace_directory(
+    definition: WorkflowDefinition, param_sets: Iterable[Mapping[str, Json] | None], upload: Upload | None
+) -> tuple[dict[str, Json], Upload | None]:
+    """Return a definition that needs no directory, and the upload that takes its place. This reads the files.
+
+    Args:
+        definition: A workflow whose directory is on this host.
+        param_sets: The parameters of its runs. None stands for runs whose parameters are not known yet.
+        upload: The files that the workflow already has.
+
+    Raises:
+        InvalidWorkflowError: If the workflow uses its directory in a way that no upload can replace.
+        InvalidRequestError: If a file cannot be read.
+    """
+    from warrener.workflows.planning.definition import WorkflowDefinition
+    from warrener.workflows.sources import list_directory_uses
+    from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
+
+    directory, base = str(definition.directory), upload or Upload(Manifest())
+    sources = Manifest(_add_digests(list_needed_sources(definition, param_sets, base.modules)))
+    if not (sources or base.paths or definition.definition.get("publish") or list_directory_uses(definition)):
+        return definition.definition, upload
+    source = base.source or ("--dir" if base.paths else "")
+    upload = replace(base, manifest=Manifest([*sources, *base.manifest]), source=source, directory=directory)
+    fields = update_fields(definition.definition, dict.fromkeys(WORKFLOW_DIRECTORY_FIELDS) | {"code": upload.code})
+    fields["directory"] = None  # A linked run would otherwise get that of the earlier run.
+    problems = [
+        f"{'.'.join(map(str, use.path))}: {use.subject}"
+        for use in list_directory_uses(WorkflowDefinition.parse(fields))
+    ]
+    to = str(publish.get("to", "results")) if isinstance(publish := fields.get("publish"), dict) else "results"
+    problems += (
+        [f"publish: {to} is outside the workflow's directory"] if ".." in to.split("/") and not is_url(to) else []
+    )
+    if problems:
+        raise InvalidWorkflowError([f"{problem}, {_explain(directory)}" for problem in problems])
+    return fields, upload
+
+
+def list_needed_sources(
+    definition: WorkflowDefinition,
+    param_sets: Iterable[Mapping[str, Json] | None],
+    modules: Mapping[str, bytes] | None = None,
+) -> list[Entry]:
+    """Return the files and directories to upload for a workflow, without digests. See `replace_directory`.
+
+    `modules` has the code of a Python workflow.
+    """
+    from warrener.packaging.python_sources import list_call_sources
+    from warrener.workflows.planning.definition import WorkflowDefinition
+    from warrener.workflows.sources import list_sources
+
+    # With this `code`, parameters that name files in the directory are relative, as they will be on the workers.
+    directory, found = str(definition.directory), dict[str, Entry]()
+    code = {**(definition.definition.get("code") or {}), "digest": "0" * 64, "directory": directory}
+    relative = WorkflowDefinition.parse(update_fields(definition.definition, {"code": code}))
+    try:
+        entries = {entry for params in param_sets for entry in list_sources(relative, params)}
+        entries.update(list_call_sources(modules or {}, directory))
+    except OSError as error:
+        raise InvalidRequestError(f"a file of the workflow cannot be uploaded: {error}") from error
+    for entry in sorted(entries):
+        path = normalize_path(entry.path)
+        if entry.kind == "link" or path in ("", "."):
+            continue  # The link is to a virtual environment, which is of no use elsewhere.
+        if not is_inner_path(path):
+            advice = "use a path inside it without `..`, which may be a symbolic link"
+            raise InvalidWorkflowError([f"a task reads {path}, but the workers cannot read {directory}; {advice}"])
+        found[path] = entry._replace(path=path, mtime_ns=entry.mtime_ns if entry.kind == "file" else _FIXED_MTIME_NS)
+    return [*found.values()]
+
+
+def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: Path) -> str | None:
+    """Return the path of a file that is needed but not in an upload, or that has changed in the directory since."""
+    for entry in needed:
+        if entry.path not in uploaded.entries:
+            return entry.path
+    for entry in (entry for entry in uploaded if entry.digest and not is_selected(entry.path, FUNCTIONS_DIR)):
+        if not (path := directory / entry.path).is_file():
+            return entry.path
+        [current] = _add_digests([Entry(entry.path, "file", path.stat().st_mode & 0o777, source=str(path.resolve()))])
+        if current.identity != entry.identity:
+            return entry.path
+    return None
+
+
+def update_fields(definition: Mapping[str, Json], shared: Mapping[str, Json]) -> dict[str, Json]:
+    """Return a definition with other values for the fields that its sub-workflows inherit. None removes a field."""
+
+    def strip(body: Mapping[str, Json]) -> dict[str, Json]:
+        return {name: value for name, value in body.items() if name not in shared}
+
+    inner = {name: strip(body) for name, body in definition.get("workflows", {}).items()}
+    values = {name: value for name, value in shared.items() if value is not None}
+    return strip(definition) | values | ({"workflows": inner} if inner else {})
+
+
+def _explain(directory: str) -> str:
+    return f"but the workers cannot read {directory}; change that, or move the workflow to a directory that they share"
+
+
+def _add_digests(entries: Iterable[Entry]) -> list[Entry]:
+    from warrener.files.local_access import LocalAccess
+    from warrener.workflows.job_inputs import SourceReader
+
+    reader = SourceReader(LocalAccess(trusts_workflows=True), get_digest_cache())
+    try:
+        return [reader.add_digest(entry) for entry in entries]
+    except (OSError, TaskFailedError) as error:
+        raise InvalidRequestError(f"a file of the workflow cannot be uploaded: {error}") from error
+
+
+def _add_directories(files: Sequence[Entry]) -> list[Entry]:
+    parents = {parent for file in files for parent in iter_parents(file.path)}
+    return [*(Entry(path, "directory", 0o755, _FIXED_MTIME_NS) for path in parents), *files]

@@ -1,0 +1,247 @@
+"""Derive alerts from the health of members and components. This module does no I/O.
+
+`MembershipAlertTracker` covers members that fail, leave or flap. `OutageAlertTracker` covers the components that this
+service cannot reach. A lasting outage raises an alert, which is repeated periodically and resolved when the outage
+ends.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from warrener.membership.base import GossipMember
+from warrener.membership.membership_events import MembershipEvent, MembershipEventType
+from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
+from warrener.scheduling.alerts import Alert, AlertKind
+
+FLAP_THRESHOLD = 3
+FLAP_WINDOW = timedelta(minutes=10)
+"""A member that fails `FLAP_THRESHOLD` times within this window gets a single flapping alert instead.
+
+A higher threshold means more emails before that happens.
+"""
+
+STABLE_AFTER = timedelta(minutes=5)
+
+
+class MembershipAlertTracker:
+    """Raises and resolves alerts for cluster hosts (Serf members) that fail, leave or keep failing and recovering.
+
+    After a restart, the service does not know which alerts are open, so it reports every recovery. A recovery without
+    an open alert has no effect.
+    """
+
+    def __init__(self) -> None:
+        self._departed: dict[str, MembershipEventType] = {}
+        self._failures: dict[str, deque[datetime]] = defaultdict(lambda: deque(maxlen=FLAP_THRESHOLD))
+        self._flapping: dict[str, GossipMember] = {}
+
+    def handle_changes(self, events: Iterable[MembershipEvent], now: datetime) -> list[Alert]:
+        """Return the alerts and resolutions that these membership events cause."""
+        hosts = (event for event in events if QUERY_ONLY_TAG not in event.member.tags)
+        return [alert for event in hosts for alert in self._handle_change(event.type, event.member, now)]
+
+    def _handle_change(self, change: MembershipEventType, member: GossipMember, now: datetime) -> Iterator[Alert]:
+        match change:
+            case MembershipEventType.FAILED:
+                self._departed[member.name] = change
+                yield from self._handle_failure(member, now)
+            case MembershipEventType.LEFT:
+                yield _build_member_alert(AlertKind.MEMBER_FAILED, member, "was removed from the pool", resolved=True)
+                if self._departed.get(member.name) is not MembershipEventType.FAILED:
+                    yield _build_left_alert(member)
+                self._departed[member.name] = change
+            case MembershipEventType.JOINED | MembershipEventType.RECOVERED:
+                self._departed.pop(member.name, None)
+                yield _build_member_alert(AlertKind.MEMBER_FAILED, member, "is back", resolved=True)
+                yield _build_member_alert(AlertKind.MEMBER_LEFT, member, "rejoined the pool", resolved=True)
+            # The local agent may have restarted, so this says nothing about the member.
+            case MembershipEventType.FORGOTTEN:
+                if member.name not in self._flapping:
+                    self._departed.pop(member.name, None)
+            case MembershipEventType.UPDATED:
+                pass
+
+    def _handle_failure(self, member: GossipMember, now: datetime) -> Iterator[Alert]:
+        failures = self._failures[member.name]
+        failures.append(now)
+        if member.name in self._flapping:
+            return
+        if len(failures) == FLAP_THRESHOLD and now - failures[0] <= FLAP_WINDOW:
+            self._flapping[member.name] = member
+            yield _build_flapping_alert(member)
+        else:
+            yield _build_failed_alert(member)
+
+    def collect_stabilized(self, now: datetime) -> list[Alert]:
+        """Resolve the flapping alerts of hosts that have had no new failure for `STABLE_AFTER`, and return the alerts.
+
+        A host that has stayed down also gets an ordinary failure alert.
+        """
+        alerts: list[Alert] = []
+        for name, member in list(self._flapping.items()):
+            if now - self._failures[name][-1] >= STABLE_AFTER:
+                del self._flapping[name]
+                departure = self._departed.get(name)
+                alerts.append(_build_flapping_resolution(member, departure))
+                if departure is MembershipEventType.FAILED:
+                    alerts.append(_build_failed_alert(member))
+        for name in [name for name, seen in self._failures.items() if now - seen[-1] > FLAP_WINDOW]:
+            if name not in self._flapping:
+                del self._failures[name]
+        return alerts
+
+
+def _build_member_alert(
+    kind: AlertKind, member: GossipMember, text: str, *, cause: str = "", resolved: bool = False
+) -> Alert:
+    where = f" ({member.address})" if member.address else ""
+    return Alert(
+        kind, member.name, f"{member.name}{where} {text}.", site=get_site_from_tags(member.tags), cause=cause,
+        suggested_command="warrener workers", resolved=resolved,
+    )  # fmt: skip
+
+
+def _build_failed_alert(member: GossipMember) -> Alert:
+    return _build_member_alert(
+        AlertKind.MEMBER_FAILED, member,
+        "has stopped responding to the other members; its attempts will be requeued when their leases expire",
+        cause="The host or its network is down, the host is overloaded or frozen, or its Serf agent was killed.",
+    )  # fmt: skip
+
+
+def _build_left_alert(member: GossipMember) -> Alert:
+    return _build_member_alert(
+        AlertKind.MEMBER_LEFT, member, "left the pool gracefully", cause="Its Serf agent was told to leave."
+    )
+
+
+def _build_flapping_alert(member: GossipMember) -> Alert:
+    return _build_member_alert(
+        AlertKind.MEMBER_FLAPPING,
+        member,
+        f"failed and recovered {FLAP_THRESHOLD} times within {FLAP_WINDOW.total_seconds() / 60:g} minutes; "
+        "further failures are not reported until it is stable",
+        cause="The network is losing packets, the host is overloaded or swapping, or two hosts have the same name.",
+    )
+
+
+def _build_flapping_resolution(member: GossipMember, departure: MembershipEventType | None) -> Alert:
+    text = {
+        MembershipEventType.FAILED: "has stopped flapping and remains down",
+        MembershipEventType.LEFT: "has left the pool",
+        None: "is stable again",
+    }[departure]
+    return _build_member_alert(AlertKind.MEMBER_FLAPPING, member, text, resolved=True)
+
+
+MIN_OUTAGE_DURATION = timedelta(seconds=10)
+"""How long an outage must last to raise an alert. A broker restart takes longer than this."""
+
+OUTAGE_REPEAT_INTERVAL = timedelta(minutes=1)
+"""How often an outage alert is repeated. Another service that can reach the component may have resolved it."""
+
+
+@dataclass(frozen=True, slots=True)
+class _MonitoredComponent:
+    kind: AlertKind
+    subject: str
+    outage_text: str
+    cause: str
+    suggested_command: str
+
+
+def get_monitored_components(host: str) -> Mapping[str, _MonitoredComponent]:
+    """Return the components whose outages are monitored, each with the texts for its alert."""
+    return {
+        "gossip": _MonitoredComponent(
+            AlertKind.MEMBERSHIP_UNAVAILABLE, f"Serf agent on {host}",
+            f"The gossip service on {host} cannot reach its Serf agent, so failed hosts are detected late",
+            "The agent is not running, does not listen at the address in WARRENER_GOSSIP, or uses a different key.",
+            "serf members",
+        ),
+        "broker": _MonitoredComponent(
+            AlertKind.BROKER_UNAVAILABLE, "broker",
+            f"The broker is unavailable from {host}; accepted work will start when it recovers",
+            "RabbitMQ is down or unreachable, its disk or memory is full, or this service's user cannot log in.",
+            "rabbitmq-diagnostics status",
+        ),
+        "store": _MonitoredComponent(
+            AlertKind.STORE_UNAVAILABLE, "database",
+            f"The database is unavailable from {host}; no runs are accepted and no tasks are scheduled",
+            "The database is down, unreachable or read-only, its disk is full, or it has reached its connection limit.",
+            "pg_isready",
+        ),
+    }  # fmt: skip
+
+
+@dataclass(slots=True)
+class _Outage:
+    since: datetime
+    reason: str
+    alerted_at: datetime | None = None
+
+
+@dataclass(slots=True)
+class OutageAlertTracker:
+    """Raises and resolves alerts for outages of the broker, the database and the Serf agent."""
+
+    components: Mapping[str, _MonitoredComponent]
+    _outages: dict[str, _Outage] = field(default_factory=dict)
+    _reached: set[str] = field(default_factory=set)
+
+    def record_unavailable(self, component: str, reason: str, now: datetime) -> None:
+        """Record that a component could not be reached."""
+        known = self._outages.setdefault(component, _Outage(now, reason))
+        known.reason = reason
+
+    def record_available(self, component: str, now: datetime) -> list[tuple[Alert, datetime]]:
+        """Record that a component is reachable, and return the alert that resolves its outage, if one is needed.
+
+        The first contact after a start always gives such an alert, because an earlier process may have raised one.
+        """
+        outage = self._outages.pop(component, None)
+        first = component not in self._reached
+        self._reached.add(component)
+        if (outage is None or outage.alerted_at is None) and not first:
+            return []
+        return [(self._build_alert(component, "", resolved=True), now)]
+
+    def collect_due_alerts(self, now: datetime) -> list[tuple[Alert, datetime]]:
+        """Return the alerts that are due for ongoing outages, each with its time."""
+        alerts: list[tuple[Alert, datetime]] = []
+        for component, outage in self._outages.items():
+            if now - outage.since >= MIN_OUTAGE_DURATION and (
+                outage.alerted_at is None or now - outage.alerted_at >= OUTAGE_REPEAT_INTERVAL
+            ):
+                alerts.append(
+                    (self._build_alert(component, outage.reason), outage.since if outage.alerted_at is None else now)
+                )
+                outage.alerted_at = now
+        return alerts
+
+    def get_active_alert(self, component: str) -> tuple[Alert, datetime] | None:
+        """Return the alert and the start time of a component's outage, or `None` if no alert has been raised."""
+        outage = self._outages.get(component)
+        return (
+            None
+            if outage is None or outage.alerted_at is None
+            else (self._build_alert(component, outage.reason), outage.since)
+        )
+
+    def _build_alert(self, component: str, reason: str, *, resolved: bool = False) -> Alert:
+        monitored = self.components[component]
+        if resolved:
+            return Alert(
+                monitored.kind, monitored.subject, f"The {monitored.subject} can be reached again.", resolved=True
+            )
+        return Alert(
+            monitored.kind,
+            monitored.subject,
+            f"{monitored.outage_text}: {reason}.",
+            cause=monitored.cause,
+            suggested_command=monitored.suggested_command,
+        )

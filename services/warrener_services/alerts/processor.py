@@ -1,0 +1,397 @@
+"""The alert processor, which stores alerts, groups them into notifications, and has the notifications sent.
+
+    local alerts and `alert/1` messages ─▶ alert rows ─▶ processed ─▶ notifications ─▶ claimed ─▶ sent
+
+Several processors can run at the same time. They take turns to process alerts, and each notification is claimed by one
+of them. Each arrow is a transaction, so a crash at any point leaves a row from which processing continues. There is one
+gap: if a processor crashes after the email server has accepted a message but before the next commit, the email is sent
+again with the same Message-ID. A processor takes over a claimed notification if it sees no progress for a whole lease,
+as measured by its own clock.
+
+The duration of an observation is measured with the process's own clock, which never jumps. Stored times, the sending of
+notifications and quiet hours use the database's clock.
+
+Under `warrener up` and the embedded server, nothing else would send the pending notifications after a shutdown, so the
+processor tries them once before it stops.
+
+A gossip service without a database runs no alert processor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from datetime import datetime
+from itertools import chain, islice
+from random import Random
+
+import structlog
+
+from warrener.broker.base import Broker, BrokerDelivery
+from warrener.broker.topology import ALERTS_QUEUE
+from warrener.config.dynamic import get_effective_settings
+from warrener.config.settings import AlertSettings, Settings
+from warrener.core.clock import DatabaseSyncedClock, SystemClock
+from warrener.core.concurrency import wait_for_event
+from warrener.core.errors import FencedError, InvalidMessageError, StoreRejectedError, StoreUnavailableError
+from warrener.core.ids import new_token
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet
+from warrener.db.store import open_store
+from warrener.membership.health_listener import HealthListener
+from warrener.membership.membership_events import MembershipEvent
+from warrener.messages.base import decode
+from warrener.messages.events import AlertMessage
+from warrener.runtime.component_restarts import run_with_restarts
+from warrener.runtime.crash_points import crash_point
+from warrener.runtime.messaging import consume_forever
+from warrener.runtime.metrics import export_metrics
+from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind
+from warrener_services.alerts.channels import NotificationChannels, WebhookSender
+from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
+from warrener_services.alerts.grouping import classify_alerts, get_group_key, group_into_notifications
+from warrener_services.alerts.health_alerts import (
+    MembershipAlertTracker,
+    OutageAlertTracker,
+    get_monitored_components,
+)
+from warrener_services.alerts.routing import AlertRouter, load_alert_router
+from warrener_services.alerts.run_reports import add_run_reports
+from warrener_services.alerts.sender import DatabaseOutageNotifier, NotificationSender, RetryingStore
+from warrener_services.alerts.smtp import SmtpSender
+
+log = structlog.get_logger(__name__)
+
+_FLUSH_TIMEOUT_S = 10.0
+"""How long a server that is stopping tries to send its pending notifications."""
+_BATCH_SIZE = 500
+_POLL_INTERVAL_S = 1.0
+_DELAY_POLL_INTERVAL_S = 5.0
+_PREFETCH = 100
+_MAX_BUFFERED_INCIDENTS = 10_000
+
+
+class AlertProcessor(HealthListener):
+    """Collects alerts, stores them in the database, groups them into notifications, and sends those.
+
+    Alerts that this process raises are first buffered in memory, so that callers never block.
+    """
+
+    def __init__(
+        self,
+        routes: AlertRouter,
+        channels: NotificationChannels,
+        *,
+        store: Store,
+        broker: Broker,
+        clock: DatabaseSyncedClock,
+        rng: Random,
+        process_id: str,
+        host: str,
+        shards: int,
+        get_thresholds: Callable[[], DelayAlertThresholds] = DelayAlertThresholds,
+        lease_s: float = 120.0,
+        trusts_recipients: bool = False,
+        ui_url: str = "",
+    ) -> None:
+        """Create a processor.
+
+        Args:
+            routes: Decides where each alert goes.
+            channels: Delivers the notifications.
+            store: The database.
+            broker: The broker, from which the alerts of services without database access arrive.
+            clock: The clock, which the processor synchronizes with that of the database.
+            rng: The source of randomness.
+            process_id: A name that is unique to this process.
+            host: The name of this host, for the alerts about components that it cannot reach.
+            shards: The number of shards to create if the database is new.
+            get_thresholds: Returns the current thresholds for delay alerts.
+            lease_s: How long a claimed notification may show no progress before another processor takes it over. This
+                must be longer than sending can take.
+            trusts_recipients: Whether the email addresses in workflows need no confirmation.
+            ui_url: The base URL of the web UI, to which notifications link. If it is empty, they have no links.
+        """
+        self._routes, self._broker, self._clock, self._rng, self._shards = routes, broker, clock, rng, shards
+        self._store, self._trusts_recipients = RetryingStore(store, self), trusts_recipients
+        self._ui_url = ui_url
+        self._has_started = asyncio.Event()
+        self._sender = NotificationSender(
+            store=self._store, clock=clock, process_id=process_id, routes=routes, channels=channels, lease_s=lease_s
+        )
+        self._fallback_sender = DatabaseOutageNotifier(channels=channels, routes=routes, process_id=process_id)
+        self._outages = OutageAlertTracker(get_monitored_components(host))
+        self._members = MembershipAlertTracker()
+        self._delays = RunDelayMonitor(store, get_thresholds)
+        # The alerts that are not in the database yet, keyed by incident.
+        self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}
+        self._has_local_alerts, self._has_unprocessed = asyncio.Event(), asyncio.Event()
+
+    # Local observations
+
+    def raise_alert(self, alert: Alert, at: datetime | None = None) -> None:
+        """Raise an alert that this process has observed. `at` is a time on the local clock."""
+        # Most resolutions have no open incident, because services report that they are healthy when they start.
+        write_log = log.debug if alert.resolved else log.info
+        write_log("alert", kind=alert.kind, subject=alert.subject, resolved=alert.resolved, text=alert.text)
+        self._buffer_alert(alert, at or self._clock.local_now())
+
+    def _buffer_alert(self, alert: Alert, at: datetime) -> None:
+        if alert.incident not in self._local_alerts and len(self._local_alerts) >= _MAX_BUFFERED_INCIDENTS:
+            log.error("alert buffer full while the database is unavailable, dropping alert", alert=alert.text)
+            return
+        waiting = self._local_alerts.setdefault(alert.incident, deque(maxlen=2))
+        if not waiting or waiting[-1][0].resolved != alert.resolved:
+            waiting.append((alert, at))  # The last two changes of an incident are enough to determine its state.
+        self._has_local_alerts.set()
+
+    def on_member_changes(self, events: Sequence[MembershipEvent]) -> None:
+        """Raise the alerts that these membership events cause."""
+        for alert in self._members.handle_changes(events, self._clock.local_now()):
+            self.raise_alert(alert)
+
+    def on_unavailable(self, component: str, reason: str) -> None:
+        """Record that a component could not be reached."""
+        self._outages.record_unavailable(component, reason, self._clock.local_now())
+
+    def on_available(self, component: str) -> None:
+        """Record that a component was reached."""
+        for alert, at in self._outages.record_available(component, self._clock.local_now()):
+            self.raise_alert(alert, at)
+
+    # Lifecycle
+
+    async def run(self) -> None:
+        """Run until cancelled. Alerts that are not stored by then are lost, unless another processor saw them too."""
+        if not self._routes.destinations:
+            log.info("alerts are stored but not emailed: WARRENER_MAIL_TO is not set")
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(run_with_restarts("component monitor", self._watch_components))
+            tasks.create_task(run_with_restarts("database outage notifier", self._send_store_outage_alerts))
+            tasks.create_task(self._start_after_store_opens(tasks))
+
+    async def flush(self) -> None:
+        """Process the stored alerts, and try once to send all pending notifications. `run` must be in progress."""
+        await self._has_started.wait()
+        while await self._process_batch():
+            pass
+        await self._sender.flush()
+
+    async def _start_after_store_opens(self, tasks: asyncio.TaskGroup) -> None:
+        await self._store.open(shards=self._shards)
+        await self._clock.sync_with_retry()
+        tasks.create_task(run_with_restarts("database clock sync", self._clock.sync_forever))
+        for part, work in {
+            "local alert writer": self._flush_local_alerts,
+            "alert consumer": self._consume_alerts,
+            "alert processor": self._process_forever,
+            "notification sender": self._sender.run,
+            "delay monitor": self._watch_delays,
+        }.items():
+            tasks.create_task(run_with_restarts(part, work))
+        self._has_started.set()
+
+    # Storing alerts
+
+    async def _flush_local_alerts(self) -> None:
+        while True:
+            await self._has_local_alerts.wait()
+            self._has_local_alerts.clear()
+            while self._local_alerts:
+                batch = [self._local_alerts.pop(incident) for incident in list(islice(self._local_alerts, _BATCH_SIZE))]
+                await self._write_alerts([(alert, at + self._clock.offset) for alert, at in chain.from_iterable(batch)])
+
+    async def _write_alerts(self, alerts: Sequence[tuple[Alert, datetime]]) -> None:
+        try:
+            await self._store.write(lambda tx: tx.write(ChangeSet(alerts=[*alerts])))
+        except StoreRejectedError as error:
+            log.error("database rejected alerts", reason=str(error), texts=[alert.text for alert, _ in alerts])
+        self._has_unprocessed.set()
+
+    async def _consume_alerts(self) -> None:
+        await consume_forever(self._broker, [ALERTS_QUEUE], self._receive, rng=self._rng, prefetch=_PREFETCH)
+
+    async def _receive(self, deliveries: Sequence[BrokerDelivery]) -> None:
+        messages = self._parse_deliveries(deliveries)
+
+        def receive(tx: Transaction) -> None:
+            for message in messages:
+                tx.alerts.receive(*message)
+
+        try:
+            await self._store.write(receive)
+        except StoreRejectedError as error:
+            log.error("dropped alerts that the database rejected", reason=str(error), alerts=len(messages))
+        crash_point("gossip.received")
+        self._has_unprocessed.set()
+
+    def _parse_deliveries(self, deliveries: Iterable[BrokerDelivery]) -> list[tuple[Alert, datetime, str]]:
+        """Parse the alerts in messages. Invalid messages are dropped with one log line, however many there are."""
+        messages: list[tuple[Alert, datetime, str]] = []
+        reasons: list[str] = []
+        for delivery in deliveries:
+            try:
+                messages.append(self._parse_delivery(delivery))
+            except InvalidMessageError as error:
+                reasons.append(str(error))
+        if reasons:
+            log.warning("dropped invalid alert messages", alerts=len(reasons), reason=reasons[0])
+        return messages
+
+    def _parse_delivery(self, delivery: BrokerDelivery) -> tuple[Alert, datetime, str]:
+        """Return the alert in a broker message, with its time and the message's ID.
+
+        Such messages are not signed, so test alerts and run completion alerts raise `InvalidMessageError`.
+        """
+        message = decode(delivery.kind, delivery.body, AlertMessage)
+        # A test alert would go to every address immediately, even during quiet hours.
+        if message.alert_kind == AlertKind.TEST:
+            raise InvalidMessageError("test alerts are not accepted as messages; use warrener admin alerts test")
+        if message.alert_kind in OWNER_ALERT_KINDS:
+            raise InvalidMessageError("run completion alerts are not accepted as messages; only schedulers raise them")
+        # A resolution dated in the future would suppress all alerts until then.
+        at = min(message.at, self._clock.now())
+        return message.to_alert(), at, delivery.message_id.replace("\0", "") or new_token(self._rng)
+
+    # Processing alerts
+
+    async def _process_forever(self) -> None:
+        while True:
+            while await self._process_batch():
+                pass
+            if await wait_for_event(self._has_unprocessed, _POLL_INTERVAL_S):
+                self._has_unprocessed.clear()
+
+    async def _process_batch(self) -> bool:
+        """Turn a batch of unprocessed alerts into incidents and notifications. Return whether there may be more."""
+        if not await self._store.read(lambda tx: tx.alerts.list_unprocessed(1)):
+            return False
+        try:
+            number = await self._store.write(self._process_in_transaction)
+        except FencedError as error:
+            log.debug("another alert processor handled the alerts first", reason=str(error))
+            return True
+        except Exception:
+            log.exception("cannot process alerts as a batch, retrying one by one")
+            number = await self._process_individually()
+        self._sender.wake()
+        return number == _BATCH_SIZE
+
+    async def _process_individually(self) -> int:
+        """Process alerts one at a time, marking those that fail as unreadable so that the others are still sent."""
+        numbers = await self._store.read(lambda tx: tx.alerts.list_unprocessed_ids(_BATCH_SIZE))
+        for number in numbers:
+            await self._process_one(number)
+        return len(numbers)
+
+    async def _process_one(self, number: int) -> None:
+        try:
+            await self._store.write(lambda tx: self._process_in_transaction(tx, number))
+        except FencedError as error:
+            log.debug("another alert processor handled the alerts first", reason=str(error))
+        except Exception:
+            log.exception("skipped an alert that cannot be processed", alert=number)
+            await self._store.write(lambda tx: tx.alerts.mark_unreadable(number, self._clock.now()))
+
+    def _process_in_transaction(self, tx: Transaction, only: int | None = None) -> int:
+        tx.notifications.lock()
+        rows, now = tx.alerts.list_unprocessed(_BATCH_SIZE, only), self._clock.now()
+        done, changes = classify_alerts(rows, tx.alerts.get_latest({row.incident for row in rows}))
+        tx.alerts.save_processed(done, now)
+        changes, recipients = add_run_reports(tx, changes, is_trusted=self._trusts_recipients, ui_url=self._ui_url)
+        get_destinations = self._routes.include_recipients(recipients)
+        groups = {
+            (destination.address, get_group_key(change.row.alert, destination))
+            for change in changes
+            for destination in get_destinations(change.row.alert)
+        }
+        notifications = group_into_notifications(
+            changes, get_destinations, tx.notifications.get_latest(groups), now, lambda: new_token(self._rng)
+        )
+        tx.notifications.add(notification for notification in notifications if not notification.id)
+        for notification in notifications:
+            if notification.id:
+                tx.notifications.update_content(notification)
+        return len(rows)
+
+    # Periodic checks
+
+    async def _watch_components(self) -> None:
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            now = self._clock.local_now()
+            for alert, at in self._outages.collect_due_alerts(now):
+                self.raise_alert(alert, at)
+            for alert in self._members.collect_stabilized(now):
+                self.raise_alert(alert)
+
+    async def _send_store_outage_alerts(self) -> None:
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            outage = self._outages.get_active_alert("store")
+            if outage is not None:
+                alert, since = outage
+                await self._fallback_sender.notify(alert, since + self._clock.offset, self._clock.now())
+
+    async def _watch_delays(self) -> None:
+        while True:
+            try:
+                if found := await self._delays.poll(self._clock.now()):
+                    await self._write_alerts(found)
+            except StoreUnavailableError as error:
+                self._store.record_failure(error)
+            await asyncio.sleep(_DELAY_POLL_INTERVAL_S)
+
+
+@asynccontextmanager
+async def run_alert_processor(
+    settings: Settings, *, broker: Broker, process_id: str, rng: Random, ui_url: str = ""
+) -> AsyncIterator[HealthListener | None]:
+    """Run an alert processor for the duration of the context, and yield it, or `None` if there is no database.
+
+    Notifications link to the web UI at `ui_url`, unless that is empty.
+
+    Raises:
+        InvalidSettingsError: If the alert settings are invalid.
+    """
+    routes = load_alert_router(settings)
+    channels = NotificationChannels(SmtpSender(settings), WebhookSender(settings, routes.webhooks))
+    embedded = settings.has_memory_broker
+    if not settings.store and not embedded:
+        log.warning(
+            "alerting disabled: WARRENER_STORE is not set, so this gossip service only forwards membership updates"
+        )
+        yield None
+        return
+    async with open_store(settings.store_url) as store:
+        processor = AlertProcessor(
+            routes,
+            channels,
+            store=store,
+            broker=broker,
+            clock=DatabaseSyncedClock(SystemClock(), store.now),
+            rng=rng,
+            process_id=process_id,
+            host=settings.host,
+            shards=settings.shards,
+            get_thresholds=lambda: _build_delay_thresholds(get_effective_settings(settings)),
+            trusts_recipients=settings.is_single_user,
+            ui_url=ui_url,
+        )
+        async with asyncio.TaskGroup() as tasks:
+            running = tasks.create_task(processor.run())
+            try:
+                with export_metrics(channels.collect_metrics):
+                    yield processor
+            finally:
+                if embedded and not running.done():
+                    with suppress(TimeoutError):  # The notifications stay in the database for the next start.
+                        async with asyncio.timeout(_FLUSH_TIMEOUT_S):
+                            await processor.flush()
+                running.cancel()
+
+
+def _build_delay_thresholds(settings: AlertSettings) -> DelayAlertThresholds:
+    return DelayAlertThresholds(settings.alert_backlog, settings.alert_stuck)

@@ -1,0 +1,138 @@
+"""Describes the runs that alerts concern, and finds the recipients that their workflows have named in `notify`.
+
+This is done when an alert is processed rather than when it is raised, so that it costs the scheduler nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import structlog
+
+from warrener.api.links import build_run_path, build_task_path
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.ids import RunId
+from warrener.core.json_utils import parse_json_object
+from warrener.core.redaction import redact_secrets
+from warrener.core.run_states import INTERRUPTED, RunState
+from warrener.db.base import Transaction
+from warrener.db.rows.alerts import AlertRow
+from warrener.db.rows.runs import RunRow
+from warrener.events.recipients import find_addresses
+from warrener.scheduling.alerts import (
+    MAX_LINE_LENGTH,
+    OWNER_ALERT_KINDS,
+    Alert,
+    AlertKind,
+    summarize_params,
+    to_single_line,
+    truncate_to_tail,
+)
+from warrener.workflows.spec.notify import is_webhook
+from warrener_services.alerts.grouping import IncidentChange, RunReport
+
+log = structlog.get_logger(__name__)
+
+_MAX_AFFECTED_RUNS = 20
+_WORKER_KINDS = (AlertKind.MEMBER_FAILED, AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE)
+_DEADLINE_KINDS = (AlertKind.DEADLINE_MISSED, AlertKind.DEADLINE_AT_RISK)
+_FAILURE_KINDS = (AlertKind.TASK_FAILED, AlertKind.START_TIMEOUT, AlertKind.TASK_POISON)
+_RUN_KINDS = (*_DEADLINE_KINDS, *_FAILURE_KINDS, AlertKind.RUN_STUCK, AlertKind.WAIT_STUCK)
+"""The kinds whose subject is `RUN` or `RUN/TASK`."""
+
+
+def add_run_reports(
+    tx: Transaction, changes: Sequence[IncidentChange], *, is_trusted: bool, ui_url: str
+) -> tuple[list[IncidentChange], dict[Alert, list[str]]]:
+    """Add a report to each change that concerns a run, and drop the notices that an interrupted run has ended.
+
+    Args:
+        tx: The transaction.
+        changes: The incidents that started or ended.
+        is_trusted: Whether email addresses need no confirmation.
+        ui_url: The base URL of the web UI, or an empty string for reports without links.
+
+    Returns:
+        The changes, and the email addresses and webhooks for their alerts.
+    """
+    ids = [_get_run_id(change.row.alert) for change in changes]
+    runs = tx.runs.load({run for run in ids if run is not None})
+    reports = {run.id: _describe_run(run, ui_url) for run in runs.values()}
+    reported, recipients = list[IncidentChange](), dict[Alert, list[str]]()
+    for change, run_id in zip(changes, ids, strict=True):
+        alert, run = change.row.alert, None if run_id is None else runs.get(run_id)
+        if run is None:
+            is_outage = alert.kind in _WORKER_KINDS and not change.resolved
+            reported.append(replace(change, report=_find_affected(tx, alert, ui_url)) if is_outage else change)
+            continue
+        if alert.kind in OWNER_ALERT_KINDS and _was_interrupted(tx, run, change.row):
+            continue
+        alert = replace(alert, project=run.project)  # The run decides whose secrets its recipients refer to.
+        row = replace(change.row, alert=alert)
+        reported.append(replace(change, row=row, report=_add_task(tx, reports[run.id], run, alert, ui_url)))
+        if alert.kind in OWNER_ALERT_KINDS or (alert.kind in _DEADLINE_KINDS and run.notify_late):
+            recipients[alert] = _list_recipients(tx, run, is_trusted=is_trusted)
+    return reported, recipients
+
+
+def _find_affected(tx: Transaction, alert: Alert, ui_url: str) -> RunReport:
+    found = tx.workers.list_affected_runs(alert.subject)
+    affected = [
+        RunReport(run, f"{project}/{workflow}", None, url=ui_url and ui_url + build_run_path(run))
+        for run, project, workflow in found[:_MAX_AFFECTED_RUNS]
+    ]
+    return RunReport("", "", None, affected=affected, affected_count=len(found))
+
+
+def _get_run_id(alert: Alert) -> RunId | None:
+    if alert.kind in OWNER_ALERT_KINDS:
+        return RunId(alert.subject.rpartition(" ")[2])
+    return RunId(alert.subject.partition("/")[0]) if alert.kind in _RUN_KINDS else None
+
+
+def _was_interrupted(tx: Transaction, run: RunRow, ended: AlertRow) -> bool:
+    """Return whether a run ended because its user interrupted `warrener run`, possibly after a task had failed."""
+    reasons = [
+        entry.reason
+        for entry in tx.commands.list_audit_entries(run.id)
+        if entry.action in ("cancel", "rerun") and not entry.problem and entry.at <= ended.at
+    ]
+    return reasons[-1:] == [INTERRUPTED]
+
+
+def _list_recipients(tx: Transaction, run: RunRow, *, is_trusted: bool) -> list[str]:
+    addresses = find_addresses(tx, run.recipients, run.owner, is_trusted=is_trusted)
+    if unconfirmed := [recipient for recipient, address in addresses.items() if address is None]:
+        log.warning("not notifying recipients without a confirmed address", run=run.id, recipients=unconfirmed)
+    return [*filter(None, addresses.values()), *filter(is_webhook, run.recipients)]
+
+
+def _describe_run(run: RunRow, ui_url: str) -> RunReport:
+    return RunReport(
+        run.id,
+        run.workflow,
+        run.logical_time.isoformat() if run.logical_time else None,
+        params=summarize_params(parse_json_object(run.params)),
+        url=ui_url and ui_url + build_run_path(run.id),
+    )
+
+
+def _add_task(tx: Transaction, report: RunReport, run: RunRow, alert: Alert, ui_url: str) -> RunReport:
+    """Add the task that an alert is about, or that made its run fail, to the report on the run."""
+    if alert.kind not in OWNER_ALERT_KINDS:
+        task = alert.subject.partition("/")[2]
+        if ui_url and task and not task.endswith("…"):  # A very long name was cut off.
+            report = replace(report, url=ui_url + build_task_path(run.id, task))
+        return replace(report, failed_task=task) if alert.kind in _FAILURE_KINDS else report
+    has_failed = alert.kind == AlertKind.RUN_FAILED and run.state == RunState.FAILED  # It may have been rerun since.
+    if not has_failed or (failure := tx.monitoring.find_failure(run.id)) is None:
+        return report
+    failure = replace(failure, message=redact_secrets(strip_control_characters(failure.message)))
+    return replace(
+        report,
+        failed_task=to_single_line(failure.label, MAX_LINE_LENGTH),
+        error=failure.error,
+        excerpt=truncate_to_tail(failure.message.strip().partition("\n")[2]),
+        url=ui_url + build_task_path(failure.run, failure.task) if ui_url and failure.task else report.url,
+    )
