@@ -312,3 +312,14 @@ async def test_policy_limits_existing_dead_letter_queue(node, amqp_url, connect)
     await wait_until(lambda: node.ctl("list_queues", "-p", vhost, "--no-table-headers", "messages").split() == ["2"])
     dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=10)
     assert (await receive_until(dead_letters, "b", "c")).keys() == {"b", "c"}
+
+
+async def test_subscription_that_times_out_while_closing_returns_its_messages(amqp_url, connect, monkeypatch):
+    monkeypatch.setattr("warrener.broker.rabbitmq.subscription._CLOSE_TIMEOUT_S", 0)
+    broker = connect(amqp_url, timeout_s=30, heartbeat_s=60)
+    first = await broker.subscribe([JOBS, get_control_queue("me", "wake")], prefetch=10)
+    await broker.publish(make_message("a"))
+    await receive_until(first, "a")
+    await first.close()
+    second = await broker.subscribe([JOBS], prefetch=10)
+    assert (await receive_until(second, "a"))["a"].redelivered

@@ -251,12 +251,14 @@ class AmqpSubscription:
         If the subscription itself is closing, its exclusive queues are deleted first.
         """
         with suppress(*AMQP_ERRORS):
-            async with asyncio.timeout(_CLOSE_TIMEOUT_S):
-                if self._closed and not channel.is_closed:
-                    for queue in self._queues.values():
-                        if queue.exclusive:
-                            await channel.basic_cancel(queue.name)
-                            await channel.queue_delete(queue.name)
+            try:
+                async with asyncio.timeout(_CLOSE_TIMEOUT_S):
+                    if self._closed and not channel.is_closed:
+                        for queue in self._queues.values():
+                            if queue.exclusive:
+                                await channel.basic_cancel(queue.name)
+                                await channel.queue_delete(queue.name)
+            finally:  # A channel that stayed open would keep receiving messages that nobody reads.
                 await close_channel(channel)
 
     async def _start_consuming(self, channel: Channel, *, nowait: bool = False) -> None:
