@@ -1,4 +1,4 @@
-"""What a worker of a pool that requires containers rejects. `tests/e2e/test_containers.py` attacks real engines."""
+"""What a worker of a pool that requires containers rejects. `test_containers.py` attacks real engines."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ import pytest
 from aiormq import spec
 from aiormq.exceptions import ChannelAccessRefused, ChannelPreconditionFailed
 
-from tests.integration.test_scheduler_service import KEYS, SHARDS, SchedulerTestbed
+from tests.integration.scheduler.test_scheduler_service import KEYS, SHARDS, SchedulerTestbed
 from tests.support.scheduler_harness import FakeWorker, job
 from tests.support.spool import MemorySpool
 from tests.support.waiting import wait_until

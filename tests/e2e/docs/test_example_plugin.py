@@ -16,7 +16,7 @@ from uv import find_uv_bin
 
 from tests.support.terminal import Terminal
 
-EXAMPLE = Path(__file__).parents[2] / "examples/transfer-plugin"
+EXAMPLE = Path(__file__).parents[3] / "examples/transfer-plugin"
 
 
 @pytest.fixture(scope="module")

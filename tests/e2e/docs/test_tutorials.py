@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.page_reader import follow_page
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 GUIDES = [
     str(page.relative_to(ROOT))
     for section in ("tutorials", "coming-from")

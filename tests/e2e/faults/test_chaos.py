@@ -18,7 +18,7 @@ from tests.support.sampling import SEED, sample
 from tests.support.servers.virtual_hosts import get_skip_reason
 from tests.support.waiting import wait_until_sync
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SKIP_REASON = get_skip_reason()
 
 pytestmark = [

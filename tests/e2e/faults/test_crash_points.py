@@ -136,7 +136,7 @@ SCENARIOS = [
     ("worker.executed", crash_during_continued_job),
 ]
 _SCENARIO_ONLY_POINTS = {point for point, _ in SCENARIOS if not point.startswith("worker.")}
-# Runs do not reach the alert processor's crash points. tests/integration/test_alert_processor.py covers those.
+# Runs do not reach the alert processor's crash points. tests/integration/alerts/test_alert_processor.py covers those.
 POINTS = sorted(name for name in CRASH_POINTS.keys() - _SCENARIO_ONLY_POINTS if not name.startswith("gossip."))
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_target_flag import Project, project
+from tests.e2e.hpc.test_target_flag import Project, project
 from tests.reference.files.installation import Installation, Options
 from tests.support.waiting import wait_until_sync
 

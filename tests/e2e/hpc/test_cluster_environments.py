@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from tests.e2e.test_target_flag import CLUSTER, EXAMPLES, Project, project  # noqa: F401 - a fixture
+from tests.e2e.hpc.test_target_flag import CLUSTER, EXAMPLES, Project, project  # noqa: F401 - a fixture
 from tests.support.servers.slurm import SlurmServer
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(900)]

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_containers import busybox, registry  # noqa: F401 - fixtures
-from tests.e2e.test_target_flag import CLUSTER, Project, project  # noqa: F401 - a fixture
-from tests.integration.test_environments_at_targets import release_wheel
+from tests.e2e.hpc.test_target_flag import CLUSTER, Project, project  # noqa: F401 - a fixture
+from tests.e2e.workflows.test_containers import busybox, registry  # noqa: F401 - fixtures
+from tests.integration.env_setup.test_environments_at_targets import release_wheel
 from tests.support.account import get_ordinary_account
 from tests.support.servers.containers import TOOLS
 

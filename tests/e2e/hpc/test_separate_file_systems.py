@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_data_on_cluster import Laptop
+from tests.e2e.hpc.test_data_on_cluster import Laptop
 from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.sshd import SshServer
 

@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until_sync
 
 pytestmark = [pytest.mark.ssh, pytest.mark.timeout(600)]
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[3] / "examples"
 WHERE = 'echo "${SLURM_JOB_ID:+slurm} $HOME"'
 
 

@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 from warrener import AsyncClient
 from warrener.core.errors import UnavailableError
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 RUNS = 30
 VICTIM = "job-submission"
 

@@ -22,7 +22,7 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("systemctl"), reason="These tests need systemd."),
 ]  # fmt: skip
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[3] / "docs"
 APPLY = "warrener admin apply installation.yaml"
 PIDS = "systemctl show --value --property=MainPID warrener-{agent,scheduler,gateway,gossip} rabbitmq-server"
 MAIL_SERVER = """

@@ -73,7 +73,7 @@ def project(tmp_path: Path, kubernetes_namespace: Namespace, runner_image: str, 
 
 @pytest.mark.samtools
 def test_variant_calling_gives_the_local_results(project: Project, kubernetes_namespace: Namespace) -> None:
-    shutil.copytree(Path(__file__).parents[2] / "examples/variant-calling", project / ".", dirs_exist_ok=True)
+    shutil.copytree(Path(__file__).parents[3] / "examples/variant-calling", project / ".", dirs_exist_ok=True)
     subprocess.run(["./prepare.py"], cwd=project / ".", env=project.terminal.environment, check=True)
     layer = build_layer(["bash", "bwa", "samtools", "bcftools"])
     project.config["image"] = kubernetes_namespace.cluster.import_image("localhost/variant-calling:1", [layer])

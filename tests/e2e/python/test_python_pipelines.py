@@ -43,7 +43,7 @@ def list_jobs(patient: str) -> set[str]:
 @pytest.mark.samtools
 def test_new_patient_or_bad_lane_affects_no_other_patient(tmp_path: Path) -> None:
     terminal = Terminal.create(tmp_path)
-    shutil.copy(Path(__file__).parents[1] / "workflows/tumour_normal.py", tmp_path / "flow.py")
+    shutil.copy(Path(__file__).parents[2] / "workflows/tumour_normal.py", tmp_path / "flow.py")
     (tmp_path / "genome.fa").write_text("".join(f">{name}\n{text}\n" for name, text in GENOME.items()))
     write_sheet(tmp_path, "P1", "P2")
     assert "Output of" not in terminal.check_output("run", "flow.py")

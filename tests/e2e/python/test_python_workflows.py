@@ -24,7 +24,7 @@ from warrener.local.results import load_run_result
 
 DOC_EXAMPLES = re.findall(
     r"^```python\n(.*?)^```$",
-    (Path(__file__).parents[2] / "docs/reference/python.md").read_text(),
+    (Path(__file__).parents[3] / "docs/reference/python.md").read_text(),
     re.MULTILINE | re.DOTALL,
 )
 CHAIN = DOC_EXAMPLES[0]

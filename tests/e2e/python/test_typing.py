@@ -114,7 +114,7 @@ def wrong() -> None:
 )
 def test_checker_reports_exactly_the_wrong_lines(command: tuple[str, ...], tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
-    env = {"PYTHONPATH": str(Path(__file__).parents[2] / "common"), "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}
+    env = {"PYTHONPATH": str(Path(__file__).parents[3] / "common"), "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}
     done = subprocess.run(
         [sys.executable, "-m", *command, "program.py"], cwd=tmp_path, capture_output=True, text=True, check=False,
         env=os.environ | env,

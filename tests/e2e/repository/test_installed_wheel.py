@@ -30,7 +30,7 @@ from warrener_services.env_setup.builders import pip_config
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 CONDA_PYTHON = ROOT / ".warrener/conda-python/bin/python"
 
 # Since Linux 5.1, new system calls have numbers from 424 on every architecture. See seccomp(2) for the filter.

@@ -17,7 +17,7 @@ from warrener.client.state_directory import read_record
 from warrener.config.settings import Settings
 from warrener.ssh.connections import SshConnectionPool
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 KILLED_TEST = """
 import json, os, pathlib, sys
 from tests.support.isolation import isolate_process

@@ -21,7 +21,7 @@ from uv import find_uv_bin
 from benchmarks import checkout as commit
 from tests.support.examples import list_example_files
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SCANNED_PATHS = [
     ".ci",
     "benchmarks",

@@ -248,7 +248,7 @@ def test_functions_run_in_an_image_with_python(make_user, debian):
 @pytest.mark.ssh
 def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian, docker, slurm):
     user, account = make_user("apptainer"), get_ordinary_account()
-    user.run("cp", "-r", f"{Path(__file__).parents[2]}/examples/variant-calling/.", ".")
+    user.run("cp", "-r", f"{Path(__file__).parents[3]}/examples/variant-calling/.", ".")
     user.run(account.python, "prepare.py")
     workflow = yaml.safe_load((user.home / "variants.yaml").read_text()) | {"defaults": {"container": debian}}
     workflow["tasks"]["plot"]["container"] = False  # The image has no Matplotlib.

@@ -24,7 +24,7 @@ from warrener import Client, InvalidRequestError
 pytestmark = pytest.mark.slow
 
 TOKEN, SECRET = "0123456789abcdefghijklmnopqrstuvwxyz", b"between us"
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[3] / "docs"
 
 
 class ScriptedHttpHandler(BaseHTTPRequestHandler):

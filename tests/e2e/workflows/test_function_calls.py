@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
 from warrener.core.errors import FailureCause, GatewayUnavailableError, InvalidWorkflowError
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 APP_OPTIONS = ("--app=sums", "--app=images", "--app=flow")
 APP = """\
 import time

@@ -22,7 +22,7 @@ from warrener.client.sync_client import Client
 
 pytestmark = pytest.mark.snakemake
 
-BIN = Path(__file__).parents[2] / ".warrener/snakemake/bin"
+BIN = Path(__file__).parents[3] / ".warrener/snakemake/bin"
 TIMEOUT_S = 280
 BLOCKING = """
     rule slow:

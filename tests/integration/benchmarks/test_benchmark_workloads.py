@@ -15,7 +15,7 @@ from benchmarks.orchestrators.systems import SYSTEMS
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def run_bench(*args: str) -> list[dict]:

@@ -130,7 +130,7 @@ async def test_broker_permissions_are_checked(rabbitmq: RabbitMQNode, amqp_url: 
 
 def read_documented_permissions(user: str) -> list[str]:
     """Return a user's configure, write and read permission patterns from docs/operating/deploying.md."""
-    text = (Path(__file__).parents[2] / "docs/operating/deploying.md").read_text()
+    text = (Path(__file__).parents[3] / "docs/operating/deploying.md").read_text()
     row = next(line for line in text.splitlines() if line.startswith(f"| {user} | `^"))
     cells = re.split(r"(?<!\\)\|", row)[2:5]
     return [cell.strip(" `").replace("\\|", "|") for cell in cells]

@@ -20,8 +20,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.integration.test_env_setup import assignment
-from tests.integration.test_pip_builder import is_gone, package
+from tests.integration.env_setup.test_env_setup import assignment
+from tests.integration.env_setup.test_pip_builder import is_gone, package
 from tests.support.ssh import cut_connections, make_ssh_settings
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings

@@ -230,7 +230,7 @@ def is_gone(pid: int) -> bool:
 WORKER = """
 import asyncio, json, os, sys
 from pathlib import Path
-from tests.integration.test_pip_builder import EnvironmentTaskSpec, Venvs
+from tests.integration.env_setup.test_pip_builder import EnvironmentTaskSpec, Venvs
 spec = EnvironmentTaskSpec.model_validate_json(sys.argv[3])
 built = asyncio.run(Venvs(Path(sys.argv[1]), sys.argv[2]).build(spec, log=lambda _, line: print(line, flush=True)))
 print("reused" if built.reused else "new", built.path)
@@ -247,7 +247,7 @@ async def worker(envs: Path, builder: str, recipe: dict[str, Any]) -> asyncio.su
         str(envs),
         builder,
         json.dumps(recipe),
-        cwd=Path(__file__).parents[2],
+        cwd=Path(__file__).parents[3],
         stdout=asyncio.subprocess.PIPE,
     )
 

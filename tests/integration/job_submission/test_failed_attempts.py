@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_function_jobs import project, remote_worker, worker  # noqa: F401 - fixtures
+from tests.integration.job_submission.test_function_jobs import project, remote_worker, worker  # noqa: F401 - fixtures
 from warrener.workflows.command_words import list_stderr_targets
 
 

@@ -21,7 +21,7 @@ from tests.support.servers.rabbitmq import RabbitMQNode
 from warrener import Client
 from warrener.core.ids import new_run_id
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[3] / "examples"
 EXAMPLE_WORKFLOW = {
     "workflow": "words",
     "tasks": {

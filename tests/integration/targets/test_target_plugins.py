@@ -28,7 +28,7 @@ from warrener.workflows.targets_config import apply_targets, parse_targets_confi
 from warrener_services.cli.doctor.targets import check_target, check_target_host
 from warrener_services.job_submission.factory import open_executor
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[3] / "docs"
 
 
 class EchoOutput:

@@ -16,7 +16,7 @@ import pytest
 from warrener import TaskFailedError
 from warrener_plugins.workflow_testing import Files
 
-GUIDE = Path(__file__).parents[2] / "docs/how-to/testing.md"
+GUIDE = Path(__file__).parents[3] / "docs/how-to/testing.md"
 ETL = """
 from dataclasses import dataclass
 from datetime import date

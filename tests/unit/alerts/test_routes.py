@@ -231,7 +231,7 @@ def test_invalid_alert_setting_error_describes_problem(settings: dict, descripti
 
 # ── Consistency with the documentation ──
 
-PAGE = (Path(__file__).parents[4] / "docs/operating/alerts.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/operating/alerts.md").read_text()
 
 
 def test_routes_example_in_docs_is_valid(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Fixtures for the tests of the client."""
+"""Fixtures for the tests of packaging."""
 
 from __future__ import annotations
 

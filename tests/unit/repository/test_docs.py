@@ -27,7 +27,7 @@ from warrener_plugins.autoscaler.config import read_autoscaler_config
 from warrener_plugins.external.executor import ExternalJobSettings, load_external_executors
 from warrener_services.cli.settings_reference import ALL_SETTINGS, get_descriptions
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 DOCS = ROOT / "docs"
 _OTHERS = (
     "README.md",
@@ -50,9 +50,9 @@ def _examples(language: str) -> list[ParameterSet]:
         for page in PAGES
         for number, (content, text) in enumerate(_BLOCK.findall(page.read_text()))
         if content == language
-        and not text.startswith("routes:\n")  # Alert routes are checked in tests/unit/gossip/alerting/test_routes.py.
-        and not text.startswith("# values.yaml\n")  # These are checked in tests/integration/test_helm_templates.py.
-        and (language, page.name) != ("yaml", "shared-installation.md")  # tests/e2e/test_shared_installation.py
+        and not text.startswith("routes:\n")  # Alert routes are checked in tests/unit/alerts/test_routes.py.
+        and not text.startswith("# values.yaml\n")  # These are checked in test_helm_templates.py.
+        and (language, page.name) != ("yaml", "shared-installation.md")  # test_shared_installation.py
     ]
 
 
@@ -101,7 +101,7 @@ def test_every_python_example_compiles(text: str) -> None:
 
 @pytest.mark.parametrize("page", CURRENT_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_examples_say_how_they_are_tested(page: Path) -> None:
-    """tests/e2e/test_doc_examples.py runs the examples. Only code for other tools may avoid that with a `py` block."""
+    """test_doc_examples.py runs the examples. Only code for other tools may avoid that with a `py` block."""
     for example in list_examples(page):
         assert not example.instructions.tested_by or (ROOT / example.instructions.tested_by).is_file()
     foreign = [text for language, text in _BLOCK.findall(page.read_text()) if language == "py"]
