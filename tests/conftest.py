@@ -10,7 +10,6 @@ import subprocess
 import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,7 +20,6 @@ from hypothesis.internal.conjecture import providers
 
 from tests.support import sampling
 from tests.support.isolation import IsolationError, forbid_new_files, isolate_process
-from tests.support.recorded_migrations import replay_migrations
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
 from tests.support.servers.kubernetes import KubernetesCluster, Namespace, get_shared_cluster
@@ -117,13 +115,6 @@ def pytest_collection_finish() -> None:
 def _clean_checkout() -> Iterator[None]:
     """Fail the run if any test leaves a file in the checkout."""
     with forbid_new_files():
-        yield
-
-
-@pytest.fixture(autouse=True)
-def _fast_migrations(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Create the tables of empty databases from recorded SQL, unless the test is marked `alembic`."""
-    with nullcontext() if request.node.get_closest_marker("alembic") else replay_migrations():
         yield
 
 

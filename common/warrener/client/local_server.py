@@ -418,6 +418,8 @@ class LocalServerSession:
             ) from None
         if message is not None and "gateway" in message:
             self._gateway, self.settings = str(message["gateway"]), message["settings"]
+            if notice := message.get("notice"):
+                print(notice, file=sys.stderr)  # noqa: T201 - the server has no terminal
             self._check_default_target()
             for runs in self._detached_runs:
                 self._connection.send(keep=runs)

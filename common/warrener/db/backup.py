@@ -9,7 +9,6 @@ as the server. In both cases the backup is a consistent snapshot, and the restor
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 import re
 import shutil
@@ -25,8 +24,9 @@ from tempfile import TemporaryDirectory
 from sqlalchemy import URL, Connection, func, select, text
 
 from warrener.core import system
-from warrener.core.errors import InvalidRequestError, StoreUnavailableError
+from warrener.core.errors import InvalidRequestError
 from warrener.db import migrations
+from warrener.db.sqlite import copy_database
 from warrener.db.store import open_store, parse_database_url
 from warrener.db.tables import format_creation_key, metadata, restore_points, to_microseconds
 
@@ -42,53 +42,37 @@ class DatabaseBackupInfo:
 
     product: str
     version: str
-    migration: str
+    revision: int
 
 
 async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
     """Write a snapshot of a database into a directory, and verify it.
 
     Raises:
-        InvalidRequestError: If the database is missing, corrupt or at another schema revision, or if a PostgreSQL tool
+        InvalidRequestError: If the database is missing, corrupt or from a newer version, or if a PostgreSQL tool
             is missing or fails.
         StoreUnavailableError: If the database is unreachable or cannot be read.
     """
     parsed = parse_database_url(url)[0]
-    migrations.import_alembic()
-    newest, _ = migrations.get_known_revisions()
     is_file = parsed.get_backend_name() == "sqlite"
     if is_file and not Path(parsed.database or "").is_file():  # noqa: ASYNC240 - a single stat call
         raise InvalidRequestError(f"there is no database {parsed.database}")
     async with open_store(url) as store:
-        migration, version = await store.read_raw(
-            lambda connection: (migrations.get_current_revision(connection), _get_server_version(connection))
-        )
-        if migration == newest:
-            await store.read_raw(migrations.check_schema)
+        if not (revision := await store.read_raw(migrations.read_revision)):
+            raise InvalidRequestError("the database is empty, so there is nothing to back up; check WARRENER_STORE")
+        version = await store.read_raw(_get_server_version)
         server = parsed if is_file else await store.find_primary()
-    if migration != newest:
-        raise InvalidRequestError(
-            f"the database has schema revision {migration}, but this version of Warrener needs revision "
-            f"{newest}; start a service of this version to migrate it, "
-            "or make the backup with the version that is running"
-        )
     if is_file:
-        _back_up_sqlite(Path(parsed.database or ""), directory / "store.db")
-        return DatabaseBackupInfo("sqlite", version, newest)
+        copy_database(Path(parsed.database or ""), directory / "store.db")
+        return DatabaseBackupInfo("sqlite", version, revision)
     tools = _PostgresqlTools(server, int(version.partition(".")[0]))
     tools.run("pg_dump", "--format=custom", "--no-owner", "--no-privileges", f"--file={directory / 'store.dump'}")
     tools.run("pg_restore", "--list", str(directory / "store.dump"))
-    return DatabaseBackupInfo("postgresql", version, newest)
-
-
-def compute_schema_digest() -> str:
-    """Return a digest of this version's columns. Until the first release, they change without a new revision."""
-    columns = sorted(f"{table.name}.{column.name}" for table in metadata.tables.values() for column in table.c)
-    return hashlib.sha256(" ".join(columns).encode()).hexdigest()
+    return DatabaseBackupInfo("postgresql", version, revision)
 
 
 async def require_store_unused(url: str) -> None:
-    """Raise `InvalidRequestError` if any process is using the database."""
+    """Raise `InvalidRequestError` if a process is using the database, or this version cannot replace it."""
     parsed = parse_database_url(url)[0]
     if parsed.get_backend_name() == "sqlite":
         path = Path(parsed.database or "")
@@ -96,12 +80,13 @@ async def require_store_unused(url: str) -> None:
             raise InvalidRequestError(f"process {user} is using {path}; stop it first")
         return
     async with open_store(url) as store:
+        await store.read_raw(migrations.read_revision)  # A restore would leave the tables of a newer version behind.
         for _ in range(_MAX_POLLS):  # The server may still list a connection that was just closed.
-            if not (users := await store.read_raw(_count_other_connections)):
+            if not (users := await store.read_raw(migrations.list_other_connections)):
                 return
             await asyncio.sleep(0.1)
     raise InvalidRequestError(
-        f"Warrener's services still have {users} connections to this database; stop the schedulers, "
+        f"Warrener's services still have {len(users)} connections to this database; stop the schedulers, "
         "gateways and gossip services first (workers can keep running)"
     )
 
@@ -137,18 +122,6 @@ async def restore_store(url: str, directory: Path) -> int:
 
 
 # SQLite
-
-
-def _back_up_sqlite(path: Path, copy: Path) -> None:
-    try:
-        with closing(sqlite3.connect(path, timeout=30)) as source, closing(sqlite3.connect(copy)) as target:
-            source.backup(target)
-            target.execute("PRAGMA journal_mode = DELETE")  # Keep the copy in one file, without WAL files.
-            (found,) = target.execute("PRAGMA integrity_check(1)").fetchone()
-    except sqlite3.Error as error:
-        raise StoreUnavailableError(f"the database {path} cannot be copied: {error}") from error
-    if found != "ok":
-        raise InvalidRequestError(f"the database {path} is corrupt: {found}")
 
 
 def _restore_sqlite(path: Path, copy: Path, now: datetime) -> int:
@@ -253,7 +226,7 @@ class _PostgresqlTools:
 def _restore_postgresql(tools: _PostgresqlTools, dump: Path, last_number: int, now: datetime) -> int:
     """Replace all tables in one transaction, and return the new restore number."""
     number = _choose_restore_number(last_number, now)
-    tables = ", ".join(f'"{name}"' for name in ("alembic_version", *metadata.tables))
+    tables = ", ".join(f'"{name}"' for name in metadata.tables)
     with TemporaryDirectory(prefix="warrener-restore-") as name:
         directory = Path(name)
         (directory / "before.sql").write_text(f"DROP TABLE IF EXISTS {tables} CASCADE;\n")
@@ -278,13 +251,6 @@ def _get_postgresql_restore_number(connection: Connection) -> int:
     if connection.scalar(text("SELECT to_regclass('restore_points')")) is None:
         return 0
     return connection.scalar(select(func.max(restore_points.c.number))) or 0
-
-
-def _count_other_connections(connection: Connection) -> int:
-    """Count the other connections that Warrener's services have to this database."""
-    query = """SELECT COUNT(*) FROM pg_stat_activity WHERE application_name = 'warrener'
-               AND datname = current_database() AND pid <> pg_backend_pid()"""
-    return int(connection.scalar(text(query)) or 0)
 
 
 # Restore points

@@ -152,6 +152,8 @@ class InstallationInfo:
 
     shards: int = field(default=64)
     restore_points: tuple[BackupRestoreRecord, ...] = ()
+    migration_notice: str = ""
+    """What to tell the user if this process has just migrated the database."""
 
 
 class Store(AsyncCloseable, Protocol):

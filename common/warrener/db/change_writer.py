@@ -564,8 +564,6 @@ _EDITS = (
 )
 _COALESCED_COLUMNS = frozenset({"scheduling_key", *_SPEC_COLUMNS, *_REVISION_COLUMNS})
 """Columns that an update leaves unchanged if their new value is NULL."""
-TABLE_LOCK_ORDER = tuple(dict.fromkeys(["shards", *(part.table.name for part in _EDITS)]))
-"""The order in which a scheduler locks tables. Any process that locks several tables must use the same order."""
 _GUARDED_FIELD = "tasks.updated"
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -22,12 +22,10 @@ class StoreDiagnostics:
 
     product: str
     version: str
-    migration: str | None
-    """The database's schema revision, or `None` if it has no tables."""
-    latest_migration: str
-    """The newest schema revision of this version of Warrener."""
-    is_migration_known: bool
-    """Whether this version of Warrener knows the database's schema revision."""
+    revision: int
+    """The database's schema revision, or 0 if it has no tables."""
+    newest_revision: int
+    """The schema revision that this version of Warrener needs."""
     settings: Mapping[str, str]
     clock_skew_s: float
     """How many seconds the database's clock is ahead of the local clock."""
@@ -37,23 +35,18 @@ async def inspect_store(url: str) -> StoreDiagnostics:
     """Collect diagnostics about a database.
 
     Raises:
-        InvalidSettingsError: If the URL is invalid, or the database lacks a table or column.
+        InvalidSettingsError: If the URL is invalid, or this version of Warrener cannot use the database.
         StoreUnavailableError: If the database cannot be used. The message gives the reason.
     """
     parsed = parse_database_url(url)[0]
     # a single stat call
     if parsed.get_backend_name() == "sqlite" and not Path(parsed.database or "").exists():  # noqa: ASYNC240
         raise StoreUnavailableError(f"there is no {parsed.database} yet; the first service that starts will create it")
-    migrations.import_alembic()  # The import is slow, so it must not happen inside a transaction.
-    newest, known = migrations.get_known_revisions()
     async with open_store(url) as store:
-        return await store.read_raw(lambda connection: _collect_diagnostics(connection, newest, known))
+        return await store.read_raw(_collect_diagnostics)
 
 
-def _collect_diagnostics(connection: Connection, newest: str, known: Container[str]) -> StoreDiagnostics:
-    revision = migrations.get_current_revision(connection)
-    if revision == newest:
-        migrations.check_schema(connection)
+def _collect_diagnostics(connection: Connection) -> StoreDiagnostics:
     name = connection.dialect.name
     if name == "postgresql":
         settings = {setting: str(connection.scalar(text(f"SHOW {setting}"))) for setting in _CHECKED_SETTINGS}
@@ -63,9 +56,8 @@ def _collect_diagnostics(connection: Connection, newest: str, known: Container[s
     return StoreDiagnostics(
         product={"postgresql": "PostgreSQL", "sqlite": "SQLite"}.get(name, name),
         version=settings["server_version"],
-        migration=revision,
-        latest_migration=newest,
-        is_migration_known=revision is None or revision in known,
+        revision=migrations.read_revision(connection),
+        newest_revision=migrations.get_newest_revision(),
         settings=settings,
         clock_skew_s=clock_s,
     )

@@ -21,6 +21,7 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from warrener.db.change_writer import WRITE_WAL_RECORD, write_to_postgresql
 from warrener.db.changes import ChangeSet
 from warrener.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
+from warrener.db.migrations import get_application_name
 from warrener.fs.threads import await_uninterruptibly
 from warrener.plugins import require_extra
 
@@ -175,7 +176,7 @@ def _create_postgresql_engine(
             "command_timeout": timeout_s,
             "prepared_statement_cache_size": 500,  # Warrener has more statements than the default of 100.
             "server_settings": {
-                "application_name": "warrener",
+                "application_name": get_application_name(),
                 # The locks of a frozen process's open transaction must not keep other schedulers from taking over its
                 # shards.
                 "idle_in_transaction_session_timeout": "4000",  # milliseconds

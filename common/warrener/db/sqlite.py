@@ -12,6 +12,7 @@ import sqlite3
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
@@ -68,6 +69,41 @@ def raise_if_corrupt(description: str, error: StoreUnavailableError) -> None:
             f"{description} is corrupt or is not a database ({cause}); replace it with a backup and delete its "
             "-wal and -shm files, or move it away to start with an empty database"
         ) from error
+
+
+def copy_database(path: Path, copy: Path) -> None:
+    """Write a verified snapshot of a database, which may be in use. The copy appears only when it is complete.
+
+    Raises:
+        StoreRejectedError: If the database is corrupt.
+        StoreUnavailableError: If it cannot be copied.
+    """
+    draft = copy.with_name(f".{copy.name}.unfinished")
+    try:
+        draft.unlink(missing_ok=True)
+        draft.touch(0o600)
+        with closing(sqlite3.connect(path, timeout=30)) as source, closing(sqlite3.connect(draft)) as target:
+            source.backup(target)
+            target.execute("PRAGMA journal_mode = DELETE")  # Keep the copy in one file, without WAL files.
+            (found,) = target.execute("PRAGMA integrity_check(1)").fetchone()
+        if found != "ok":
+            raise StoreRejectedError(f"the database {path} is corrupt: {found}")
+        draft.replace(copy)
+    except sqlite3.Error as error:
+        raise StoreUnavailableError(f"the database {path} cannot be backed up: {error}") from error
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def execute_script(connection: Connection, script: str) -> None:
+    """Execute several statements in the current transaction, which sqlite3's own `executescript` would commit."""
+    statement = ""
+    for part in script.split(";"):
+        statement += f"{part};"
+        if sqlite3.complete_statement(statement):  # A semicolon may be part of a string or a comment.
+            connection.exec_driver_sql(statement)
+            statement = ""
+    connection.exec_driver_sql(statement)
 
 
 _WAL_TIMEOUT_S = 10.0

@@ -101,17 +101,19 @@ class SqlStore(AsyncCloseable):
 
     async def migrate(self, *, shards: int) -> InstallationInfo:
         try:
-            done = await self._run(migrations.is_up_to_date, "read")
+            revision = await self._run(migrations.read_revision, "read")
         except StoreUnavailableError as error:
             raise_if_corrupt(self._database.description, error)
             raise
-        if not done:
-            if await self._run(migrations.get_current_revision, "read") is not None:
-                migrations.import_alembic()
-            await self._run(migrations.upgrade, "transact")
-        else:
-            await self._run(migrations.check_schema, "read")
-        return await self._run(lambda connection: _ensure_installation(connection, shards), "transact")
+        notice = ""
+        if revision < migrations.get_newest_revision():
+            if revision:
+                log.warning("migrating the database; if this is interrupted, nothing is lost, and it can be repeated")
+            try:
+                notice = await self._run(migrations.upgrade, "transact")
+            except (StoreRejectedError, StoreUnavailableError) as error:
+                raise type(error)(f"the migration did not finish, and nothing was lost: {error}") from error
+        return await self._run(lambda connection: _ensure_installation(connection, shards, notice), "transact")
 
     async def now(self) -> datetime:
         return await self._run(_read_database_time, "read")
@@ -183,7 +185,7 @@ def _read_database_time(connection: Connection) -> datetime:
     return now
 
 
-def _ensure_installation(connection: Connection, shard_count: int) -> InstallationInfo:
+def _ensure_installation(connection: Connection, shard_count: int, notice: str) -> InstallationInfo:
     migrations.acquire_lock(connection)
     found: int | None = connection.scalar(select(installation.c.shards))
     if found is None:
@@ -194,7 +196,7 @@ def _ensure_installation(connection: Connection, shard_count: int) -> Installati
         )
     restored = connection.execute(select(restore_points).order_by(restore_points.c.number))
     return InstallationInfo(
-        shard_count if found is None else found, tuple(BackupRestoreRecord(*row) for row in restored)
+        shard_count if found is None else found, tuple(BackupRestoreRecord(*row) for row in restored), notice
     )
 
 

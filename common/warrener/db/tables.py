@@ -1,8 +1,7 @@
 """The database schema, as used by the queries.
 
-Most tables take their columns from the fields of a row class in `warrener.db.rows`, which documents them. A new
-database is created from these definitions. After the first release, each change here or in such a row class also needs
-a migration in `migrations/versions/`, which brings existing databases up to date.
+Most tables take their columns from the fields of a row class in `warrener.db.rows`, which documents them. Databases
+are created by `warrener.db.migrations`, so each change here or in such a row class also needs a migration.
 
 JSON is stored as text, because no query parses it and both databases then preserve it byte for byte. Timestamps are
 stored as microseconds since 1970, so that both databases sort and index them in the same way. IDs contain only digits
@@ -290,6 +289,13 @@ def _build_table(name: str, row: type, key: Sequence[str], *items: SchemaItem, *
     """
     return Table(name, metadata, *_build_columns(row, **options), *items, PrimaryKeyConstraint(*key), info={"row": row})
 
+
+schema_version = Table(  # Every version of Warrener must be able to read this table's only row.
+    "schema_version",
+    metadata,
+    Column("revision", Integer, primary_key=True, autoincrement=False),
+    Column("warrener", Text, nullable=False),  # The version that migrated the database to this revision.
+)
 
 installation = Table(
     "installation",

@@ -22,7 +22,6 @@ _NOISY_LOGGERS = (
     "uvicorn.access",
     "asyncssh",
     "sqlalchemy",
-    "alembic",
     "botocore",
 )
 

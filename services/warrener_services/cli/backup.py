@@ -26,14 +26,16 @@ from typing import Any
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.db.backup import back_up_store, compute_schema_digest, require_store_unused, restore_store
+from warrener.db.backup import back_up_store, require_store_unused, restore_store
+from warrener.db.migrations import get_newest_revision
+from warrener.db.store import open_store
 from warrener.fs.safe_io import read_bytes, read_text_limited
 from warrener.maintenance.archive import copy_archive, fsync_path
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
 
 SERVER_DIR = "server"
 _MANIFEST_FILE = "manifest.json"
-_FORMAT_VERSION = 1
+_FORMAT_VERSION = 2
 _KEY_PATTERNS = ("*.key", "*.pub")
 
 
@@ -74,8 +76,7 @@ async def create_backup(
             "format": _FORMAT_VERSION,
             "warrener": version("warrener"),
             "at": datetime.now(UTC).isoformat(timespec="seconds"),
-            "store": {"product": copied.product, "version": copied.version, "migration": copied.migration},
-            "schema": compute_schema_digest(),
+            "store": {"product": copied.product, "version": copied.version, "revision": copied.revision},
             "files": {str(path.relative_to(temp_dir)): _describe_file(path) for path in _list_files(temp_dir)},
         }
         (temp_dir / _MANIFEST_FILE).write_text(json.dumps(manifest, indent=1) + "\n")
@@ -99,14 +100,10 @@ def verify_backup(directory: Path) -> VerifiedBackup:
     """
     try:
         manifest: dict[str, Any] = json.loads(read_text_limited(directory / _MANIFEST_FILE))
-        if manifest["format"] != _FORMAT_VERSION:
+        if manifest["format"] != _FORMAT_VERSION or manifest["store"]["revision"] > get_newest_revision():
             raise InvalidRequestError(
-                f"{directory} was written by Warrener {manifest['warrener']}: use that version, or a newer one"
-            )
-        if manifest.get("schema") != compute_schema_digest():
-            raise InvalidRequestError(
-                f"{directory} has another database schema than this version of Warrener, so nothing was restored; "
-                f"use the version that wrote it ({manifest['warrener']}, on {manifest['at']})"
+                f"{directory} was written by Warrener {manifest['warrener']}, whose backups this version cannot "
+                "read; nothing was restored, so use that version"
             )
         for name, expected in manifest["files"].items():
             if not (directory / name).is_file() or _describe_file(directory / name) != expected:
@@ -135,7 +132,10 @@ async def restore_backup(settings: Settings, backup: VerifiedBackup) -> int:
         copy_archive(backup.directory / "archive", settings.archive_dir)
     except OSError as error:
         raise InvalidRequestError(f"the backup cannot be restored: {error.filename}: {error.strerror}") from error
-    return await restore_store(settings.store_url, backup.directory)
+    number = await restore_store(settings.store_url, backup.directory)
+    async with open_store(settings.store_url) as store:
+        await store.migrate(shards=settings.shards)  # The backup may be from an older version.
+    return number
 
 
 def _copy_keys(source: Path, target: Path) -> None:

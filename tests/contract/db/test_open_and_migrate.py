@@ -3,102 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import sqlite3
 from pathlib import Path
 
-import asyncpg
 import pytest
-from sqlalchemy import delete, event, inspect
+from sqlalchemy import delete, event
 
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, SHARDS, StoreFactory, make_run_row
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.proxy import FaultyProxy
-from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
-from warrener.db import migrations
+from warrener.core.errors import InvalidSettingsError, StoreUnavailableError
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import AttemptChanges, BrokerMessageChanges, ChangeSet, RunChanges
 from warrener.db.postgresql import _APPLY_TIMEOUT_S, PostgresqlDriver
 from warrener.db.rows.logs_and_messages import DeadLetterRow, StaleReportRow
 from warrener.db.store import open_store
-from warrener.db.tables import installation, metadata, shards
+from warrener.db.tables import installation, shards
 
-pytestmark = [pytest.mark.alembic, pytest.mark.new_database]
-
-
-@pytest.mark.postgresql
-@pytest.mark.parametrize("used", ["shards", "runs"])
-async def test_later_migration_requires_tables_not_to_be_in_use(
-    postgresql_url: str, used: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with open_store(postgresql_url) as store:
-        await store.migrate(shards=SHARDS)
-        newest, _ = migrations.get_known_revisions()
-        scripts = shutil.copytree(migrations._MIGRATIONS_DIR, tmp_path / "migrations")
-        (scripts / "versions/0999_later.py").write_text(
-            f"from alembic import op\nrevision, down_revision = '0999', '{newest}'\n"
-            "def upgrade(): op.execute('ALTER TABLE logs ADD COLUMN later TEXT')\n"
-        )
-        monkeypatch.setattr(migrations, "_MIGRATIONS_DIR", scripts)
-        other = await asyncpg.connect(postgresql_url)
-        async with other.transaction():
-            await other.execute(f"SELECT FROM {used}")
-            async with asyncio.timeout(30):
-                with pytest.raises(StoreUnavailableError, match=r"^the schema must be .* stop the schedulers briefly"):
-                    await store.migrate(shards=SHARDS)
-            await other.execute("SELECT FROM logs")
-        await store.migrate(shards=SHARDS)
-        await other.execute("SELECT later FROM logs")
-        await other.close()
-
-
-@pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_empty_database_gets_newest_schema_without_later_migrations(
-    store_factory: StoreFactory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    newest, _ = migrations.get_known_revisions()
-    scripts = shutil.copytree(migrations._MIGRATIONS_DIR, tmp_path / "migrations")
-    (scripts / "versions/0999_later.py").write_text(
-        f"revision, down_revision = '0999', '{newest}'\ndef upgrade(): raise AssertionError('must not run')\n"
-    )
-    monkeypatch.setattr(migrations, "_MIGRATIONS_DIR", scripts)
-    store = store_factory()
-    await store.migrate(shards=SHARDS)
-    assert await store.read_raw(migrations.get_current_revision) == "0999"
-    assert set(await store.read_raw(lambda item: inspect(item).get_table_names())) >= set(metadata.tables)
-
-
-@pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_database_with_unknown_revision_is_rejected(store_factory: StoreFactory) -> None:
-    store = store_factory()
-    await store.migrate(shards=SHARDS)
-    await store._run(lambda item: item.exec_driver_sql("UPDATE alembic_version SET version_num = '0777'"), "transact")
-    with pytest.raises(InvalidRequestError, match=r"schema revision 0777, which this version .* a new, empty database"):
-        await store.migrate(shards=SHARDS)
-    assert await store.read_raw(migrations.get_current_revision) == "0777"
-
-
-@pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-@pytest.mark.parametrize(
-    ("change", "missing"),
-    [("DROP TABLE workers", "table workers"), ("ALTER TABLE tasks DROP COLUMN wait_type", "column tasks.wait_type")],
-)
-async def test_database_of_another_development_version_is_rejected(
-    store_factory: StoreFactory, change: str, missing: str
-) -> None:
-    store = store_factory()
-    await store.migrate(shards=SHARDS)
-    await store._run(lambda connection: connection.exec_driver_sql(change), "transact")
-    with pytest.raises(InvalidRequestError, match=f"has no {missing}, .* another development version"):
-        await store.migrate(shards=SHARDS)
-
-
-@pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_startup_detects_whether_migration_is_needed(store_factory: StoreFactory) -> None:
-    store = store_factory()
-    assert not await store.read_raw(migrations.is_up_to_date)
-    await store.migrate(shards=SHARDS)
-    assert await store.read_raw(migrations.is_up_to_date)
+pytestmark = pytest.mark.new_database
 
 
 async def test_installation_keeps_its_number_of_shards(store_factory: StoreFactory, store: Store) -> None:

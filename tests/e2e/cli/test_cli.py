@@ -83,7 +83,7 @@ RUN_ID = re.compile(r"\b[0-9a-hjkmnp-tv-z]{16}\b")
 
 
 HEAVY = {
-    "aio_pika", "alembic", "asyncpg", "cryptography", "fastapi", "sqlalchemy",
+    "aio_pika", "asyncpg", "cryptography", "fastapi", "sqlalchemy",
     "uvicorn", "warrener.db", "warrener.worker",
 }  # fmt: skip
 """Modules that are slow to import, and that commands do not need in order to query a local gateway."""

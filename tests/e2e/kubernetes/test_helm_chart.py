@@ -89,7 +89,7 @@ def release(
 
 async def set_schema_revision(database_url: str, expression: str) -> None:
     connection = await asyncpg.connect(database_url)
-    await connection.execute(f"UPDATE alembic_version SET version_num = {expression}")
+    await connection.execute(f"UPDATE schema_version SET revision = {expression}")
     await connection.close()
 
 
@@ -149,10 +149,10 @@ def check_lifecycle(release: Release, database_url: str, mail: MailServer, direc
     # An upgrade stops before it replaces any Pod if the new version cannot use the database.
     old_pods = {pod["metadata"]["uid"] for pod in pods}
     release.values["common"]["podAnnotations"] = {"revision": "2"}
-    asyncio.run(set_schema_revision(database_url, "'x' || version_num"))
-    with pytest.raises(ServerError, match="which this version of Warrener does not know"):
+    asyncio.run(set_schema_revision(database_url, "revision + 1"))
+    with pytest.raises(ServerError, match="belongs to the newer Warrener"):
         release.deploy()
-    asyncio.run(set_schema_revision(database_url, "substr(version_num, 2)"))
+    asyncio.run(set_schema_revision(database_url, "revision - 1"))
     assert {pod["metadata"]["uid"] for pod in release.list_pods()} == old_pods
 
     with run_workflow(release, terminal, "/data/chart/input.txt"):

@@ -305,7 +305,7 @@ def test_deleting_the_state_directory_ends_a_busy_server_and_its_jobs(project: P
 def test_failed_start_gives_the_reason(project: Path) -> None:
     (project / ".warrener").mkdir(mode=0o700)
     (project / ".warrener/warrener.db").write_text("not a database" * 100)
-    with pytest.raises(InvalidSettingsError, match=r"is corrupt.*delete .*\.warrener$"), connect(project):
+    with pytest.raises(InvalidSettingsError, match=r"is corrupt.*move it away"), connect(project):
         pass
     assert read_record(project / ".warrener") is None
 

@@ -8,7 +8,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -25,7 +24,6 @@ from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import DEAD_LETTER_QUEUE
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.db import inspection, migrations
 from warrener.db.store import open_store
 from warrener_services.cli.doctor import broker_and_database
 
@@ -163,17 +161,6 @@ def test_database_with_newer_schema_is_rejected(doctor: Doctor, postgresql_url: 
         asyncio.run(_migrate(postgresql_url))
 
 
-async def test_slow_host_is_not_mistaken_for_clock_skew(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    known = migrations.get_known_revisions()
-
-    def slowly() -> tuple[str, frozenset[str]]:
-        time.sleep(1.0)  # Simulate a busy host.
-        return known
-
-    monkeypatch.setattr(migrations, "get_known_revisions", slowly)
-    assert abs((await inspection.inspect_store(postgresql_url)).clock_skew_s) < 0.5
-
-
 async def _declare(url: str, *, with_dead_letter: bool = False) -> None:
     link = RabbitMQBroker.connect(url, name="test")
     try:
@@ -195,6 +182,6 @@ async def _migrate(url: str) -> None:
 async def _set_newer_schema_revision(url: str) -> None:
     connection = await asyncpg.connect(url)
     try:
-        await connection.execute("UPDATE alembic_version SET version_num = '9999'")
+        await connection.execute("UPDATE schema_version SET revision = 9999")
     finally:
         await connection.close()

@@ -9,7 +9,6 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from sqlalchemy import Column, Integer, MetaData, Table
 
 from tests.support.archives import read_archive
 from tests.support.users import create_user
@@ -164,11 +163,3 @@ async def test_damaged_database_can_be_restored_but_not_backed_up(tmp_path: Path
     await restore_backup(settings, backup)
     assert (await read_database(settings))[0] == ["one"]
     assert sqlite3.connect(path).execute("PRAGMA integrity_check").fetchone() == ("ok",)
-
-
-async def test_version_with_another_schema_rejects_the_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    await accept(settings := Settings(state=tmp_path), "before")
-    await create_backup(settings, tmp_path / "backup")
-    monkeypatch.setattr("warrener.db.backup.metadata", Table("runs", MetaData(), Column("new", Integer)).metadata)
-    with pytest.raises(InvalidRequestError, match="another database schema"):
-        verify_backup(tmp_path / "backup")

@@ -8,13 +8,12 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError
-from warrener.db.backup import compute_schema_digest
 from warrener.messages.signing import read_submit_key
 from warrener.packaging.source_trees import IGNORE_FILE
 from warrener.packaging.uploads import read_directory
 from warrener_services.cli.backup import verify_backup
 
-EMPTY_MANIFEST = json.dumps({"format": 1, "files": {}, "schema": compute_schema_digest()})
+EMPTY_MANIFEST = json.dumps({"format": 2, "files": {}, "store": {"revision": 1}})
 
 
 def test_an_oversized_manifest_is_rejected(tmp_path: Path) -> None:

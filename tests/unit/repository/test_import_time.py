@@ -36,7 +36,7 @@ def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> No
     assert printed_by(script) == "False"
 
 
-SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich", "sqlalchemy.orm", "typer"}
+SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "pygments", "rich", "sqlalchemy.orm", "typer"}
 
 
 @pytest.mark.parametrize(
@@ -62,16 +62,6 @@ def test_started_service_imports_little_and_collects_garbage(service: str, max_o
     assert not SLOW_PACKAGES & {*loaded}
     assert {name.rpartition(".")[2] for name in loaded if ".gateway.routes." in name} <= {"dependencies", "runs"}
     assert sum(name.startswith("warrener") for name in loaded) <= max_own_modules
-
-
-def test_empty_database_is_created_without_alembic(tmp_path: Path) -> None:
-    script = (
-        "import asyncio, sys; from warrener.db.store import open_store\n"
-        "async def main():\n"
-        f"    async with open_store('sqlite:///{tmp_path}/db') as store: await store.migrate(shards=1)\n"
-        "asyncio.run(main()); print('alembic' in sys.modules)"
-    )
-    assert printed_by(script) == "False"
 
 
 def test_gc_threshold_is_raised_before_heavy_imports() -> None:

@@ -59,7 +59,7 @@ class PatternUse:
 def modules() -> Iterator[ModuleType]:
     for package in (warrener, warrener_services, warrener_plugins):
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-            if ".migrations." not in found.name and not found.name.endswith("__main__"):
+            if not found.name.endswith("__main__"):
                 yield importlib.import_module(found.name)
 
 

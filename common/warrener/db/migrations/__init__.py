@@ -1,82 +1,78 @@
-"""Schema migrations, which are numbered, forward-only and shared by both databases.
+"""Forward-only schema migrations. The first service that starts applies those that are pending.
 
-The first service that starts applies any pending migrations.
+A migration is one SQL script for each database, `sqlite/NNNN_name.sql` and `postgresql/NNNN_name.sql`. Its number is
+the schema revision that it produces. A released script never changes, and a new database runs all of them.
+
+Both databases can roll back changes to their schema. The pending scripts and the new revision are committed together,
+so a crash or a full disk leaves the database as it was.
 """
 
 from __future__ import annotations
 
-import importlib
-from collections import defaultdict
+from importlib.metadata import version
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Any
 
-from sqlalchemy import Column, Connection, MetaData, PrimaryKeyConstraint, String, Table, inspect, text
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy import Connection, inspect, text
+from sqlalchemy.util import await_only
 
-from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
-from warrener.db.tables import metadata
-
-if TYPE_CHECKING:
-    from alembic.config import Config
+from warrener.core.errors import InvalidSettingsError, StoreUnavailableError
+from warrener.db.sqlite import copy_database, execute_script
+from warrener.db.tables import schema_version
 
 _MIGRATIONS_DIR = Path(__file__).parent
-_versions = Table(
-    "alembic_version",
-    MetaData(),
-    Column("version_num", String(32)),
-    PrimaryKeyConstraint("version_num", name="alembic_version_pkc"),
-)
 _ADVISORY_LOCK_ID = 0x57617272656E6572 >> 2
 """The ID of the PostgreSQL advisory lock that keeps two services from migrating at the same time."""
-
-_LOCK_TIMEOUT_MS = 900
-"""How long a migration waits for a table lock. It is shorter than the second after which PostgreSQL breaks a deadlock.
-"""
-_LOCK_ERROR_CODES = ("55P03", "40P01")
-"""The SQLSTATE codes of a failure to lock: `lock_not_available` and `deadlock_detected`."""
+_MAX_POLLS = 10
+_SCRIPT_TIMEOUT_S = 86_400.0
+"""Replaces the usual timeout of a statement, which is too short to rewrite a large table."""
 
 
-def is_up_to_date(connection: Connection) -> bool:
-    """Return whether the schema is at the newest revision. This avoids importing Alembic, which slows startup."""
-    return get_current_revision(connection) == _find_newest_revision()
+def list_scripts(dialect: str) -> list[Path]:
+    """Return the migrations for `sqlite` or `postgresql`, in order."""
+    return sorted((_MIGRATIONS_DIR / dialect).glob("[0-9]*.sql"))
 
 
-def _find_newest_revision() -> str:
-    return max(path.name.partition("_")[0] for path in (_MIGRATIONS_DIR / "versions").glob("0*.py"))
+def get_newest_revision() -> int:
+    """Return the schema revision that this version of Warrener needs."""
+    return len(list_scripts("sqlite"))
 
 
-def check_schema(connection: Connection) -> None:
-    """Check that a database at the newest revision has every table and column.
+def get_application_name() -> str:
+    """Return the name of this version's PostgreSQL connections, by which a migration detects older services."""
+    return f"warrener schema {get_newest_revision()}"
 
-    Until the first release, the schema changes without a new revision.
+
+def list_other_connections(connection: Connection) -> list[str]:
+    """Return the application names of Warrener's other connections to a PostgreSQL database."""
+    query = """SELECT application_name FROM pg_stat_activity WHERE starts_with(application_name, 'warrener schema ')
+               AND datname = current_database() AND pid <> pg_backend_pid()"""
+    return list(connection.scalars(text(query)))
+
+
+def read_revision(connection: Connection) -> int:
+    """Return the database's schema revision, or 0 if it has no tables.
 
     Raises:
-        InvalidSettingsError: If a table or column is missing.
+        InvalidSettingsError: If this version of Warrener can neither use nor migrate the database.
     """
-    found = defaultdict[str, set[str]](set)
-    if connection.dialect.name == "sqlite":  # Reflection is slow, and a local server does this for every command.
-        query = "SELECT t.name, c.name FROM sqlite_master t, pragma_table_info(t.name) c WHERE t.type = 'table'"
-        for name, column in connection.exec_driver_sql(query).all():
-            found[name].add(column)
-    else:
-        for (_, name), columns in inspect(connection).get_multi_columns().items():
-            found[name].update(column["name"] for column in columns)
-    for table in metadata.tables.values():
-        if missing := [column.name for column in table.c if column.name not in found.get(table.name, ())]:
-            subject = f"column {table.name}.{missing[0]}" if table.name in found else f"table {table.name}"
+    if not inspect(connection).has_table(schema_version.name):
+        if inspect(connection).has_table("installation"):
+            path = connection.engine.url.database
+            advice = f"move {path} away" if path else "set WARRENER_STORE to an empty database"
             raise InvalidSettingsError(
-                f"The database has no {subject}, so it was probably created by another development version of "
-                "Warrener. The database was not changed. Use that version, or set WARRENER_STATE or WARRENER_STORE "
-                "to a new, empty location."
+                "The database was created by a development version of Warrener before 0.2.0, and cannot be migrated. "
+                f"It was not changed. To start without its runs and its cache, {advice}."
             )
-
-
-def import_alembic() -> None:
-    """Import the modules that `upgrade` needs for a database that is not empty.
-
-    Call this before opening a transaction, because the database may abort a transaction that is idle for too long.
-    """
-    importlib.import_module("alembic.command")
+        return 0
+    revision, written_by = connection.execute(schema_version.select()).one()
+    if revision > get_newest_revision():
+        raise InvalidSettingsError(
+            f"The database belongs to the newer Warrener {written_by} (schema revision {revision}), and this is "
+            f"Warrener {version('warrener')}. It was not changed. Install Warrener {written_by} or later, "
+            "or restore a backup from before the upgrade into an empty database."
+        )
+    return int(revision)
 
 
 def acquire_lock(connection: Connection) -> None:
@@ -85,112 +81,53 @@ def acquire_lock(connection: Connection) -> None:
         connection.execute(text("SELECT pg_advisory_xact_lock(:lock)"), {"lock": _ADVISORY_LOCK_ID})
 
 
-def upgrade(connection: Connection) -> None:
-    """Apply all pending migrations within the connection's transaction.
+def upgrade(connection: Connection) -> str:
+    """Apply the pending migrations in the connection's transaction. An SQLite file is backed up first.
+
+    Returns:
+        A notice for the user, which is empty if the database was new or up to date.
 
     Raises:
-        InvalidRequestError: If the database has a schema revision that this version does not know.
-        StoreUnavailableError: If other processes keep the tables locked.
+        StoreUnavailableError: If older services use the database, or the backup or a script fails.
     """
     acquire_lock(connection)
-    revision = get_current_revision(connection)
-    if revision is None:
-        _create_schema(connection)
-    elif revision != _find_newest_revision():
-        _run_migrations(connection, revision)
-
-
-def _run_migrations(connection: Connection, revision: str) -> None:
-    from alembic import command
-
-    config = _build_config()
-    newest, known = _read_known_revisions(config)
-    if revision not in known:
-        raise InvalidRequestError(
-            f"The database has schema revision {revision}, "
-            "which this version of Warrener does not know (its newest revision "
-            f"is {newest}). The database was not changed. Use the version of Warrener that last migrated it, or set "
-            "WARRENER_STORE to a new, empty database."
-        )
+    revision, scripts = read_revision(connection), list_scripts(connection.dialect.name)
+    if revision == len(scripts):
+        return ""
+    notice = f"Migrated the database from schema revision {revision} to {len(scripts)}." if revision else ""
     if connection.dialect.name == "postgresql":
-        _lock_tables(connection)
-    config.attributes["connection"] = connection
-    command.upgrade(config, "head")
+        _upgrade_postgresql(connection, scripts[revision:])
+    else:
+        if revision and (path := connection.engine.url.database):
+            backup = Path(f"{path}.backup-{revision}")
+            if backup.exists():
+                notice += " An earlier migration was interrupted or undone."
+            copy_database(Path(path), backup)  # This transaction keeps all other writers out.
+            notice += f" The previous database is kept as {backup}."
+        for script in scripts[revision:]:
+            execute_script(connection, script.read_text(encoding="utf-8"))
+    connection.execute(schema_version.delete())
+    connection.execute(schema_version.insert().values(revision=len(scripts), warrener=version("warrener")))
+    return notice
 
 
-def _create_schema(connection: Connection) -> None:
-    """Create the newest schema, and record its revision as `alembic stamp` would. Alembic is slow to import."""
-    _versions.create(connection, checkfirst=True)
-    connection.execute(_versions.insert().values(version_num=_find_newest_revision()))
-    metadata.create_all(connection, checkfirst=False)
-    if connection.dialect.name == "postgresql":
-        # The column owns the sequence, so that a restore drops the sequence together with the table.
-        connection.exec_driver_sql("CREATE SEQUENCE changes OWNED BY tasks.changed")
-        _tune_autovacuum(connection)
+def _upgrade_postgresql(connection: Connection, scripts: list[Path]) -> None:
+    from asyncpg import InterfaceError, PostgresError
 
-
-def _tune_autovacuum(connection: Connection) -> None:
-    """Make PostgreSQL vacuum by the number of dead rows, not by a fraction of a table that may be large.
-
-    Every task row is rewritten three times, and an outbox row lives for milliseconds. `runs` leaves free space in its
-    pages, so that its counters can be updated without new index entries.
-    """
-    connection.exec_driver_sql(
-        "ALTER TABLE tasks SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 20000,"
-        " autovacuum_analyze_scale_factor = 0.02, autovacuum_analyze_threshold = 20000, fillfactor = 90)"
-    )
-    connection.exec_driver_sql("ALTER TABLE runs SET (autovacuum_vacuum_scale_factor = 0.05, fillfactor = 80)")
-    connection.exec_driver_sql(
-        "ALTER TABLE outbox SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000,"
-        " autovacuum_analyze_scale_factor = 0, autovacuum_analyze_threshold = 10000)"
-    )
-    connection.exec_driver_sql(
-        "ALTER TABLE inbox SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 20000)"
-    )
-
-
-def _lock_tables(connection: Connection) -> None:
-    """Lock all tables before changing any, or raise `StoreUnavailableError` if that takes too long.
-
-    A migration that locked the tables one at a time could deadlock with a scheduler.
-    """
-    from warrener.db.change_writer import TABLE_LOCK_ORDER
-
-    existing = set(inspect(connection).get_table_names())
-    names = ", ".join(name for name in TABLE_LOCK_ORDER if name in existing)
-    connection.execute(text(f"SET LOCAL lock_timeout = {_LOCK_TIMEOUT_MS}"))
-    try:
-        connection.execute(text(f"LOCK TABLE {names} IN ACCESS EXCLUSIVE MODE"))
-    except DBAPIError as error:
-        if getattr(error.orig, "sqlstate", None) not in _LOCK_ERROR_CODES:
-            raise
+    for _ in range(_MAX_POLLS):  # The server may still list a connection that was just closed.
+        if set(list_other_connections(connection)) <= {get_application_name()}:
+            break
+        connection.exec_driver_sql("SELECT pg_sleep(0.1), pg_stat_clear_snapshot()")
+    else:
         raise StoreUnavailableError(
-            "the schema must be migrated for this version of Warrener, but other processes keep the tables "
-            "locked; if this persists, end long transactions (SELECT * FROM pg_stat_activity), "
-            "or stop the schedulers briefly"
-        ) from error
-
-
-def get_current_revision(connection: Connection) -> str | None:
-    """Return the database's schema revision, or `None` if it has no tables."""
-    return connection.scalar(_versions.select()) if inspect(connection).has_table(_versions.name) else None
-
-
-def get_known_revisions() -> tuple[str, frozenset[str]]:
-    """Return the newest schema revision that this version knows, and the set of all known revisions."""
-    return _read_known_revisions(_build_config())
-
-
-def _read_known_revisions(config: Config) -> tuple[str, frozenset[str]]:
-    from alembic.script import ScriptDirectory
-
-    script = ScriptDirectory.from_config(config)
-    return script.get_current_head() or "", frozenset(revision.revision for revision in script.walk_revisions())
-
-
-def _build_config() -> Config:
-    from alembic.config import Config
-
-    config = Config()
-    config.set_main_option("script_location", str(_MIGRATIONS_DIR))
-    return config
+            "another version of Warrener is still connected; stop its schedulers, gateways and gossip services"
+        )
+    connection.exec_driver_sql("SET LOCAL lock_timeout = '30s'")
+    # Without this, the server would keep running the script of a killed client, and hold its locks.
+    connection.exec_driver_sql("SET LOCAL client_connection_check_interval = '1s'")
+    driver: Any = connection.connection.driver_connection  # SQLAlchemy accepts only one statement at a time.
+    for script in scripts:
+        try:
+            await_only(driver.execute(script.read_text(encoding="utf-8"), timeout=_SCRIPT_TIMEOUT_S))
+        except (InterfaceError, PostgresError) as error:
+            raise StoreUnavailableError(f"{script.name}: {error}") from error

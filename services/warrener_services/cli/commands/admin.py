@@ -50,8 +50,8 @@ _MIGRATE_EPILOG = """
 [bold]Example[/bold]
   warrener admin migrate
 
-Services do this themselves when they start. Run it before an upgrade, to learn whether the new version can use the \
-database in WARRENER_STORE before you stop any service.
+Services do this themselves when they start. First back up the database in WARRENER_STORE, and stop the services of \
+the previous version. An interrupted migration changes nothing, and can be repeated.
 """
 
 
@@ -62,14 +62,17 @@ def migrate(*, as_json: JsonOption = False) -> None:
 
     from warrener.config.settings import Settings
     from warrener.db.store import open_store
+    from warrener.runtime.logs import configure_logs
     from warrener_services.cli.local_settings import read_settings
 
-    async def migrate_store(settings: Settings) -> int:
+    async def migrate_store(settings: Settings) -> None:
         async with open_store(settings.store_url) as store:
-            return (await store.migrate(shards=settings.shards)).shards
+            found = await store.migrate(shards=settings.shards)
+        message = found.migration_notice or f"The database is up to date. Shards: {found.shards}."
+        print_result({"shards": found.shards}, message, as_json=as_json)
 
-    shards = asyncio.run(migrate_store(read_settings(Settings)))
-    print_result({"shards": shards}, f"The database is up to date. Shards: {shards}.", as_json=as_json)
+    configure_logs("warning")
+    asyncio.run(migrate_store(read_settings(Settings)))
 
 
 _KEYS_EPILOG = """

@@ -196,7 +196,7 @@ async def check_store(settings: Settings) -> list[DoctorFinding]:
     try:
         return list(evaluate_store(await inspect_store(settings.store_url)))
     except InvalidSettingsError as error:
-        return [fault(_STORE_SUBJECT, str(error), "correct WARRENER_STORE")]
+        return [fault(_STORE_SUBJECT, str(error), "check WARRENER_STORE and the installation of Warrener")]
     except StoreUnavailableError as error:
         if settings.store_url.startswith("sqlite") and "there is no" in str(error):
             return [skipped(_STORE_SUBJECT, str(error))]
@@ -214,24 +214,16 @@ async def check_store(settings: Settings) -> list[DoctorFinding]:
 def evaluate_store(diagnostics: StoreDiagnostics) -> Iterator[DoctorFinding]:
     """Yield the findings for a database that accepted the credentials."""
     label = f"{diagnostics.product} {diagnostics.version}"
-    if not diagnostics.is_migration_known:
-        yield fault(
-            _STORE_SUBJECT,
-            f"{label}: the database has schema revision {diagnostics.migration}, "
-            "which this version of Warrener does not know"
-            f" (its newest revision is {diagnostics.latest_migration})",
-            "use the version of Warrener that last migrated it, or set WARRENER_STORE to a new, empty database",
-        )
-    elif diagnostics.migration is None:
+    if not diagnostics.revision:
         yield ok(_STORE_SUBJECT, f"{label}; empty: the first service that starts will create the tables")
-    elif diagnostics.migration != diagnostics.latest_migration:
+    elif diagnostics.revision != diagnostics.newest_revision:
         yield ok(
             _STORE_SUBJECT,
-            f"{label}; at schema revision {diagnostics.migration}: "
-            f"the next service that starts will migrate it to {diagnostics.latest_migration}",
+            f"{label}; at schema revision {diagnostics.revision}: "
+            f"the next service that starts will migrate it to {diagnostics.newest_revision}",
         )
     else:
-        yield ok(_STORE_SUBJECT, f"{label}; at schema revision {diagnostics.migration}, the newest")
+        yield ok(_STORE_SUBJECT, f"{label}; at schema revision {diagnostics.revision}, the newest")
     if diagnostics.product == "PostgreSQL":
         yield from _evaluate_postgresql(diagnostics)
 

@@ -23,7 +23,13 @@ from warrener.api.pools import PoolDefinition
 from warrener.api.users import ProjectSections
 from warrener.broker.permissions import SERVICE_PERMISSIONS, BrokerUser, get_pool_permissions
 from warrener.client.sync_client import Client
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, UnauthenticatedError, UnavailableError
+from warrener.core.errors import (
+    InvalidRequestError,
+    InvalidSettingsError,
+    InvalidWorkflowError,
+    UnauthenticatedError,
+    UnavailableError,
+)
 from warrener.core.json_utils import Json
 from warrener.core.pools import DEFAULT_POOL, parse_pool_user
 from warrener.core.validation_messages import convert_validation_error, format_problems
@@ -253,10 +259,13 @@ def _read_pool_users(installation: Installation) -> dict[str, list[str]]:
 
     async def read() -> dict[str, PoolRow]:
         async with open_store(layout.ROOT_STORE_URL) as store:
-            if await store.read_raw(migrations.get_current_revision) is None:
+            if not (revision := await store.read_raw(migrations.read_revision)):
                 return {}
-            if await store.read_raw(migrations.is_up_to_date):
-                await store.read_raw(migrations.check_schema)  # The services would not start again.
+            if revision < migrations.get_newest_revision():
+                raise InvalidSettingsError(
+                    "the database must first be migrated for this version of Warrener; "
+                    "run: systemctl stop 'warrener-*' && warrener admin migrate"
+                )
             return (await store.read(lambda tx: tx.pools.load())).rows
 
     rows = {name: PoolRow(name) for name in installation.pools} | asyncio.run(read())

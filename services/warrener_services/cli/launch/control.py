@@ -77,6 +77,8 @@ class ControlServer:
         """The variables of commands, while the scheduler runs."""
         self.targets: frozenset[str] = frozenset()
         self.default_target: str | None = None
+        self.notice = ""
+        """A message for the user of the next client."""
         self.configured_target = ""
         """The setting `target` as the user wrote it. Clients compare it with theirs, which is not resolved either."""
         self.list_starting_targets: Callable[[], Collection[str]] = tuple
@@ -203,7 +205,8 @@ class ControlServer:
 
     async def _reply_and_wait(self, greeting: Mapping[str, Any]) -> None:
         for client in self._waiting:
-            client.send(**greeting)
+            client.send(**greeting, notice=self.notice)
+            self.notice = ""
         for client in (*self._stop_requests, *self._leaving):
             client.send(stays=True)
         for client in self._leaving:

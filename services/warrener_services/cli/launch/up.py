@@ -32,7 +32,6 @@ from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.config.target_address import describe_target
 from warrener.core import system
 from warrener.core.errors import (
-    InvalidRequestError,
     InvalidSettingsError,
     StoreRejectedError,
     StoreUnavailableError,
@@ -315,7 +314,7 @@ async def _run_services(settings: Settings, control: ControlServer, apps: Sequen
     with suppress(OSError):  # After a crash on a full disk, opening the database needs space.
         (settings.state / RESERVE_FILE).unlink()
     # This connection keeps the in-process broker alive while services start and stop.
-    async with _open_database(settings, is_up=is_up) as store, open_broker(BROKER, name="up") as broker:
+    async with _open_database(settings, control, is_up=is_up) as store, open_broker(BROKER, name="up") as broker:
         # The process has one health endpoint for all services.
         services = _OnDemandServices(settings.model_copy(update={"health": OFF}), store, control, apps, is_up=is_up)
         check_ready = partial(_check_ready, settings, services.is_ready)
@@ -501,19 +500,18 @@ async def _announce_undelivered(store: Store, control: ControlServer, since: dat
 
 
 @asynccontextmanager
-async def _open_database(settings: Settings, *, is_up: bool) -> AsyncIterator[Store]:
+async def _open_database(settings: Settings, control: ControlServer, *, is_up: bool) -> AsyncIterator[Store]:
     """Open and migrate the database. The services would wait for one that is unavailable, but a file stays so."""
     async with open_store(settings.store_url) as store:
         try:
             # A project has one scheduler, which every shard would slow down each time that it starts and stops.
-            await store.migrate(shards=settings.shards if is_up or "shards" in settings.model_fields_set else 1)
+            found = await store.migrate(shards=settings.shards if is_up or "shards" in settings.model_fields_set else 1)
         except StoreUnavailableError as error:
             raise StoreRejectedError(f"{error}; check that {settings.state} is writable and has free space") from error
-        except (InvalidRequestError, StoreRejectedError) as error:
-            if settings.state.name != states.STATE_DIR_NAME:
-                raise
-            hint = f"To start afresh, without the earlier runs and the cache, delete {settings.state}"
-            raise InvalidSettingsError(f"{str(error).rstrip('.')}. {hint}") from error
+        if is_up and found.migration_notice:
+            _warn(found.migration_notice)
+        else:
+            control.notice = found.migration_notice
         # The user's own batch system decides what the user may request there.
         defaults: dict[str, object] = {"allow_any_options": True}
         if settings.has_memory_broker:

@@ -17,7 +17,7 @@ from warrener.targets.cgroups import CgroupManager
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership
 
 BROKER = BrokerDiagnostics("rabbit:5672", "RabbitMQ", "3.10.8", 5, 0.002, "", (), {}, "")
-STORE = StoreDiagnostics("PostgreSQL", "15.18", "0005", "0005", True, {"fsync": "on", "synchronous_commit": "on"}, 0.0)
+STORE = StoreDiagnostics("PostgreSQL", "15.18", 5, 5, {"fsync": "on", "synchronous_commit": "on"}, 0.0)
 DIRECTORY = host.DirectoryDiagnostics(Path("/var/lib/warrener"), "state", 50 * 1024**3, 1_000_000, "ext4", 0.002, "")
 ALIVE = [GossipMember("a", MemberStatus.ALIVE), GossipMember("b", MemberStatus.ALIVE)]
 AGENT = {"agent": {"name": "a"}, "serf": {"encrypted": "true", "health_score": "0"}}
@@ -114,9 +114,8 @@ def test_supported_database_version_is_ok(version: str) -> None:
 @pytest.mark.parametrize(
     ("diagnostics", "expected_status", "description"),
     [
-        (replace(STORE, migration=None), DoctorCheckStatus.OK, "empty"),
-        (replace(STORE, migration="0004"), DoctorCheckStatus.OK, "will migrate it to 0005"),
-        (replace(STORE, migration="0099", is_migration_known=False), DoctorCheckStatus.FAULT, "does not know"),
+        (replace(STORE, revision=0), DoctorCheckStatus.OK, "empty"),
+        (replace(STORE, revision=4), DoctorCheckStatus.OK, "will migrate it to 5"),
         (replace(STORE, settings={"fsync": "off"}), DoctorCheckStatus.FAULT, "fsync is off"),
         (replace(STORE, settings={"synchronous_commit": "off"}), DoctorCheckStatus.FAULT, "may lose accepted runs"),
         (replace(STORE, version="12.1"), DoctorCheckStatus.WARNING, "PostgreSQL 12"),
