@@ -86,7 +86,7 @@ async def _run_operations(
     run = build_run_row(
         "bench", definition, RunSubmission(key=name), now=now, shards=installation.settings.shards, rng=Random()
     )
-    changes = ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, now)], new=[run]))
+    changes = ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition)], new=[run]))
     started_s = time.monotonic()
     await installation.store.transact(lambda tx: tx.write(changes))
     await _wait_for_state(

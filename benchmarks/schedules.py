@@ -81,7 +81,7 @@ async def _write_dailies(
     due_at = {name: load_schedule(rule).get_due_time(name, logical) for name in names}
 
     def write(some: list[str], tx: Any) -> None:
-        tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, now)])))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition)])))
         versions = [
             WorkflowDeploymentRow(item, 1, definition.digest, rule, now, "clock", "", now)._asdict() for item in some
         ]

@@ -117,7 +117,7 @@ class SimClient:
             row = SubmissionPlanner(definition).create_run(
                 OWNER, request, now=self._now(), shards=self._shards, rng=self._rng, project="default"
             )
-            tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, self._now())], new=[row])))
+            tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition)], new=[row])))
             return row.id
 
         run = await self._write(add)

@@ -67,7 +67,7 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
         shard = get_schedule_shard(_NAME, shards)
         tx.write(
             ChangeSet(
-                runs=RunChanges(definitions=[build_definition_row(definition, _START)]),
+                runs=RunChanges(definitions=[build_definition_row(definition)]),
                 schedules=ScheduleChanges(refreshes=[(shard, _NAME)]),
             )
         )

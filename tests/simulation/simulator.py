@@ -35,6 +35,7 @@ from tests.simulation.loop import CURRENT_PROCESS, InvariantViolation, SimLoop, 
 from tests.simulation.schedules import list_schedule_violations
 from tests.simulation.store import START_TIME, SimDatabase, SimStore
 from tests.simulation.trace import Trace
+from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.scheduler_harness import run_sync
 from warrener.broker.base import Message
 from warrener.broker.memory import DEFAULT_USER
@@ -46,7 +47,6 @@ from warrener.core.pools import DEFAULT_POOL, format_pool_user, get_worker_pool,
 from warrener.core.task_kinds import TaskKind
 from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
-from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode

@@ -13,12 +13,12 @@ from typing import Any, TypeVar
 from tests.simulation.faults import FaultRates
 from tests.simulation.loop import CURRENT_PROCESS
 from tests.simulation.trace import Trace
+from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.scheduler_harness import migrated_engine
 from warrener.core.errors import StoreUnavailableError
 from warrener.db.base import InstallationInfo, Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.driver import PendingDatabaseWrite
-from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
 
 T = TypeVar("T")

@@ -14,6 +14,7 @@ import pytest
 from tests.simulation.faults import FaultRates
 from tests.simulation.store import SimDatabase, SimStore
 from tests.simulation.trace import Trace
+from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.scheduler_harness import memory_engine
 from warrener.core.ids import RunId, new_run_id
 from warrener.core.task_queues import TaskQueue
@@ -22,7 +23,6 @@ from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey

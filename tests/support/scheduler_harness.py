@@ -18,6 +18,7 @@ from sqlalchemy import Connection
 from sqlalchemy import Engine as SqlEngine
 from sqlalchemy.pool import StaticPool
 
+from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.statement_cache import create_engine
 from tests.support.stored_plans import forget_definitions
 from warrener.broker.base import BrokerDelivery, Message
@@ -34,7 +35,7 @@ from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.db.sqlite import InlineSqliteDriver, configure_connections
+from warrener.db.sqlite import configure_connections
 from warrener.db.store import SqlStore
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.control import MembershipUpdate, SchedulerDemand, SchedulerWakeupMessage
@@ -618,7 +619,7 @@ def insert_run(
     run.paused_at = harness.now if paused else None
 
     def insert(tx: Transaction) -> None:
-        tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, harness.now)])))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition)])))
         tx.write(ChangeSet(runs=RunChanges(new=[run])))
 
     harness.transact(insert)

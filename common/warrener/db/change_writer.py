@@ -228,7 +228,7 @@ _RUN_CHANGES = (
     *_ADMISSION_COLUMNS,
     *_CONCURRENCY_COLUMNS,
 )
-_REVISION_COLUMNS = ("digest", "params", "priority", "groups", "max_parallel")
+_REVISION_COLUMNS = ("digest", "params", "priority", "max_parallel")
 """Columns that are written only if `RunRow.revised` is set."""
 _get_run_change_values = attrgetter("id", *_RUN_CHANGES)
 _get_revision_values = attrgetter(*_REVISION_COLUMNS)

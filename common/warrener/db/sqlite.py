@@ -1,4 +1,4 @@
-"""The SQLite drivers: one for a database file, which uses threads, and one without threads for simulations.
+"""The SQLite driver, and snapshots of a database file.
 
 If the file is deleted or replaced while it is open, all further changes would be lost. `DatabaseFileGuard` detects
 this.
@@ -178,25 +178,6 @@ class SqliteDriver:
         self._engine.dispose()
 
 
-class InlineSqliteDriver:
-    """A `DatabaseDriver` for simulations. It runs SQLite without a thread, and therefore blocks the event loop."""
-
-    description = "the in-memory database"
-
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
-
-    async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
-        with self._engine.connect() as connection:
-            return _run_in_transaction(connection, work, mode)
-
-    async def apply(self, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
-        return await _apply_after(self, read, previous)
-
-    async def close(self) -> None:
-        """Do nothing, because the engine belongs to its creator and must survive simulated crashes."""
-
-
 class _StatementCache:
     """Lets all engines share their compiled statements, because a local server opens a store for every command.
 
@@ -242,7 +223,7 @@ def _enable_wal(connection: Any) -> None:
 
 
 def configure_connections(engine: Engine) -> None:
-    """Make an engine's connections use WAL mode, flush each commit, and leave `BEGIN` to the drivers in this module."""
+    """Make an engine's connections use WAL mode, flush each commit, and leave `BEGIN` to the driver."""
 
     @event.listens_for(engine, "connect")
     def _connect(connection: Any, _record: object) -> None:

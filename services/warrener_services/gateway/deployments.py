@@ -339,7 +339,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         if problems := [*find_loops(journal.rows, project, definition.name, links)]:
             raise InvalidWorkflowError(problems)
         if not request.dry_run:
-            if problems := check_upload(journal.tx, [project], stored := build_definition_row(definition, now)):
+            if problems := check_upload(journal.tx, [project], stored := build_definition_row(definition)):
                 raise InvalidWorkflowError(problems)
             journal.tx.write(ChangeSet(runs=RunChanges(definitions=[stored])))
             journal.tx.schedules.deploy(version, row.shard)

@@ -38,7 +38,7 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
     finished, open_ = make_task_row(RUN, 0, finished_at=NOW), make_task_row(RUN, 1)
     await insert_tasks(store, finished, open_)
     crashes = [
-        WorkerCrashRow(RUN, n, attempt, 1, WorkerName("w"), InstanceId(f"b{attempt}"), NOW)
+        WorkerCrashRow(RUN, n, attempt, 1, WorkerName("w"), InstanceId(f"b{attempt}"))
         for n in (0, 1)
         for attempt in (1, 2, 3)
     ]

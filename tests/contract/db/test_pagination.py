@@ -105,7 +105,7 @@ async def test_task_inserted_without_change_number_can_be_read_and_updated(store
 async def test_backup_restore_starts_new_era(store: Store) -> None:
     run = make_run_row(state="failed", tasks=1, finished_at=NOW - DAY)
     definition, task = (
-        WorkflowDefinitionRow("d", "w", "1", "{}", NOW),
+        WorkflowDefinitionRow("d", "{}"),
         make_task_row(run.id, state=TaskState.FAILED, owner=run.owner),
     )
     await write(store, ChangeSet(runs=RunChanges(definitions=[definition], new=[run]), tasks=TaskChanges(new=[task])))

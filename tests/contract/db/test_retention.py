@@ -38,7 +38,7 @@ async def add_finished_run(store: Store, key: str, days: int, tasks: int = 3, **
     numbers = range(tasks)
     changes = ChangeSet(
         runs=RunChanges(
-            definitions=[WorkflowDefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)],
+            definitions=[WorkflowDefinitionRow("d", '{"tasks": {}}')],
             new=[run],
             annotations=build_annotations(run.id, ["nightly"], "why"),
         ),
@@ -120,13 +120,7 @@ async def test_definition_is_not_deleted_while_new_run_is_being_inserted(store: 
         return asyncio.run(drop())
 
     def add_run(tx: Transaction) -> None:
-        tx.write(
-            ChangeSet(
-                runs=RunChanges(
-                    definitions=[WorkflowDefinitionRow("d", "w", "1", "{}", NOW)], new=[make_run_row("new")]
-                )
-            )
-        )
+        tx.write(ChangeSet(runs=RunChanges(definitions=[WorkflowDefinitionRow("d", "{}")], new=[make_run_row("new")])))
         run_written.set()
         time.sleep(0.5)  # The other transaction tries to delete the definition in the meantime.
 

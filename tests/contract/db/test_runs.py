@@ -106,7 +106,7 @@ async def test_any_number_of_keys_can_be_queried_in_one_call(store: Store) -> No
 
 
 async def test_definition_is_stored_once(store: Store) -> None:
-    one = WorkflowDefinitionRow("d", "w", "1", '{"a":1}', NOW)
+    one = WorkflowDefinitionRow("d", '{"a":1}')
     for _ in range(2):
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[one, one]))))
     assert await store.read(lambda tx: tx.runs.get_definition("d")) == '{"a":1}'
@@ -121,7 +121,7 @@ async def test_accepted_runs_are_listed_oldest_first_with_their_definition(store
     rows.append(make_run_row("running", state="running"))
 
     def work(tx: Transaction) -> None:
-        tx.write(ChangeSet(runs=RunChanges(definitions=[WorkflowDefinitionRow("d", "w", "1", "text", NOW)])))
+        tx.write(ChangeSet(runs=RunChanges(definitions=[WorkflowDefinitionRow("d", "text")])))
         tx.write(ChangeSet(runs=RunChanges(new=rows[::-1])))
 
     await store.transact(work)
@@ -137,8 +137,8 @@ async def test_list_accepted_limits_total_definition_size_and_omits_long_ones(st
         make_run_row(str(n), id=new_run_id(NOW + timedelta(seconds=n), 1, _rng), digest=f"d{n % 2}") for n in range(90)
     ]
     definitions = [
-        WorkflowDefinitionRow("d0", "w", "1", "x" * 5_000_000, NOW),
-        WorkflowDefinitionRow("d1", "w", "1", "x" * 250_000, NOW),
+        WorkflowDefinitionRow("d0", "x" * 5_000_000),
+        WorkflowDefinitionRow("d1", "x" * 250_000),
     ]
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=definitions, new=rows))))
     found = await store.read(lambda tx: tx.runs.list_accepted([1], 100))

@@ -57,7 +57,7 @@ async def test_underscore_in_project_name_is_not_a_wildcard(store: Store) -> Non
 async def test_deployed_definition_is_retained_without_runs(store: Store) -> None:
     await write(
         store,
-        ChangeSet(runs=RunChanges(definitions=[WorkflowDefinitionRow(digest, "w", "", "{}", NOW) for digest in "de"])),
+        ChangeSet(runs=RunChanges(definitions=[WorkflowDefinitionRow(digest, "{}") for digest in "de"])),
     )
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "e"])) == 1

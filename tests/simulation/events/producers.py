@@ -65,7 +65,7 @@ def set_up(tx: Transaction, shards: int) -> None:
             version = WorkflowDeploymentRow(
                 f"default/{name}", 1, one.digest, None, START_TIME, "tester", "tester", START_TIME
             )
-            tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(one, START_TIME)])))
+            tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(one)])))
             tx.schedules.deploy(version, get_schedule_shard(version.schedule, shards))
             link_workflow(journal, version, one.definition)
         consumers.apply_sources(journal, "default", parse_sources({"sources": _SOURCES}), "tester")

@@ -32,7 +32,7 @@ def _write_deployments(definitions: Sequence[WorkflowDefinition], since: datetim
     homes = [(get_schedule_shard(name, shards), name) for name in names]
     tx.write(
         ChangeSet(
-            runs=RunChanges(definitions=[build_definition_row(definition, since) for definition in definitions]),
+            runs=RunChanges(definitions=[build_definition_row(definition) for definition in definitions]),
             schedules=ScheduleChanges(refreshes=homes),
         )
     )

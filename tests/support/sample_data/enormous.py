@@ -103,7 +103,7 @@ async def write_large_run(
     elapsed_s = ends_s[len(ends_s) // 2 if outcome == "running" else -1]
     run.accepted_at = now - timedelta(seconds=elapsed_s)
     changes = timeline.build_changes(run, elapsed_s)
-    changes.runs.definitions = [build_definition_row(definition, run.accepted_at)]
+    changes.runs.definitions = [build_definition_row(definition)]
     await store.transact(lambda tx: _write(tx, changes))
     return run.id
 
@@ -122,7 +122,7 @@ async def write_run_history(store: Store, run_count: int, *, now: datetime | Non
         "tasks": {"render": {"argv": ["render", "{{ params.day }}", "{{ params.region }}"]}},
     }
     definitions = {name: WorkflowDefinition.parse({"workflow": name, **body}) for name in (*WORKFLOWS, RARE)}
-    stored = [build_definition_row(definition, now - year) for definition in definitions.values()]
+    stored = [build_definition_row(definition) for definition in definitions.values()]
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=stored))))
     prefix = f"{rng.getrandbits(32):08x}"
 

@@ -16,6 +16,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.support.background import run_in_background
+from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.scheduler_harness import memory_engine
 from tests.support.worker_harness import LoopClock, run_in_virtual_time
 from warrener.broker.memory import MemoryBroker
@@ -24,7 +25,6 @@ from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.errors import StoreUnavailableError
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
-from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind

@@ -170,7 +170,7 @@ def _to_alert_row(row: Row[Any]) -> AlertRow:
 
 _MAX_TASKS = 20_000
 _RUN_COLUMNS = runs.c[
-    "id", "workflow", "owner", "site", "state", "accepted_at", "unfinished", "tasks", "hidden_tasks", "project"
+    "id", "workflow", "owner", "site", "accepted_at", "unfinished", "tasks", "hidden_tasks", "project"
 ]
 
 
@@ -249,7 +249,7 @@ class OverdueWorkQueries(BaseQueries):
         activity = {run: [moment for moment in moments if moment is not None] for run, *moments in found}
         return [
             UnfinishedRun(
-                run=row.id, workflow=row.workflow, owner=row.owner, site=row.site or "", state=row.state,
+                run=row.id, workflow=row.workflow, owner=row.owner, site=row.site or "",
                 accepted_at=row.accepted_at, last_activity_at=max([row.accepted_at, *activity.get(row.id, ())]),
                 unfinished=row.unfinished, tasks=max(row.tasks - (row.hidden_tasks or 0), row.unfinished),
                 project=row.project,

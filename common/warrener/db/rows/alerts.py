@@ -142,7 +142,6 @@ class UnfinishedRun:
     workflow: str
     owner: str
     site: str
-    state: str
     accepted_at: datetime
     last_activity_at: datetime
     unfinished: int

@@ -21,7 +21,6 @@ class SettingRow:
     name: str
     value: str | None
     version: int
-    at: datetime
 
 
 def get_setting_values(rows: Sequence[SettingRow]) -> dict[str, str]:

@@ -200,10 +200,7 @@ class WorkflowDefinitionRow:
     """A stored workflow definition, as JSON text that is identified by its digest."""
 
     digest: str
-    name: str
-    version: str
     definition: str
-    created_at: datetime
     package: str | None = None
     """The digest of the manifest of the workflow's uploaded files."""
     plan: str | None = None

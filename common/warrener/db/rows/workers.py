@@ -140,7 +140,6 @@ class WorkerCrashRow:
     shard: int
     worker: WorkerName
     instance_id: InstanceId
-    at: datetime
 
     @property
     def task(self) -> TaskRef:

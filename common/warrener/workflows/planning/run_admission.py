@@ -177,15 +177,12 @@ def get_run_context(run: RunRow) -> RunAttributes:
     )
 
 
-def build_definition_row(definition: WorkflowDefinition, now: datetime) -> WorkflowDefinitionRow:
+def build_definition_row(definition: WorkflowDefinition) -> WorkflowDefinitionRow:
     """Return the database row for a definition and its plan."""
     package_digest = code["digest"] if (code := definition.definition.get("code")) else None
     return WorkflowDefinitionRow(
         definition.digest,
-        definition.name,
-        definition.version,
         definition.text,
-        now,
         package_digest,
         definition.stored_plan,
         "selection" in definition.definition,

@@ -153,7 +153,7 @@ def parse_submission(
     if problems:
         raise InvalidWorkflowError(problems + violations)
     strict = any(run_request.strict for run_request in run_requests)
-    stored = build_definition_row(definition, now)
+    stored = build_definition_row(definition)
     windows = list_run_windows(definition.definition)
     return ValidatedSubmission(
         stored,

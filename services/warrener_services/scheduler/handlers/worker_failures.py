@@ -132,7 +132,7 @@ def record_direct_crash(
 
 
 def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: InstanceId) -> None:
-    crash = WorkerCrashRow(row.run, row.n, row.attempt, row.shard, worker, instance_id, tick.now)
+    crash = WorkerCrashRow(row.run, row.n, row.attempt, row.shard, worker, instance_id)
     tick.state.crashes.record(crash, tick.changes.workers)
 
 

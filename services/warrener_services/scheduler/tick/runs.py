@@ -159,7 +159,7 @@ class TickRuns:
     def save_definition(self, definition: WorkflowDefinition) -> None:
         """Save a definition when this tick commits, unless it is known to be stored already."""
         if self._state.runs.mark_stored(definition.digest, self._now):
-            self.definitions[definition.digest] = build_definition_row(definition, self._now)
+            self.definitions[definition.digest] = build_definition_row(definition)
 
     def add(self, run: RunRow) -> None:
         """Add a new run that has not been expanded yet."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
@@ -24,7 +24,7 @@ async def test_unused_definition_is_deleted_by_leader_of_first_shard(
     policy = RetentionPolicy(run_retention={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[stored])
     with memory_store() as store:
         await store.migrate(shards=4)
-        unused = WorkflowDefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
+        unused = WorkflowDefinitionRow("d", "{}")
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
         await RetentionCleaner(store, SystemClock(), lambda _: policy).purge({shard: 0})
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is is_retained
@@ -46,9 +46,9 @@ async def test_retention_uses_database_configuration_before_gossip_delivers_it(
     )
     with memory_store() as store:
         await store.migrate(shards=4)
-        unused = WorkflowDefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
+        unused = WorkflowDefinitionRow("d", "{}")
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
-        await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
+        await store.transact(lambda tx: tx.configuration.set(name, value))
         await RetentionCleaner(store, SystemClock(), policy).purge({0: 0})
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is is_retained
 
@@ -57,7 +57,7 @@ async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeyp
     steps = [500, 500, 0]
 
     async def step(*_: object) -> int:
-        await store.transact(lambda tx: tx.configuration.set("run_retention", "forever", datetime.now(UTC)))
+        await store.transact(lambda tx: tx.configuration.set("run_retention", "forever"))
         return steps.pop(0)
 
     monkeypatch.setattr(RetentionCleaner, "_purge_batch", step)

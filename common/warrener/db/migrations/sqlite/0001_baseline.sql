@@ -77,10 +77,7 @@ CREATE TABLE workers (
 
 CREATE TABLE workflows (
     digest TEXT NOT NULL,
-    name TEXT NOT NULL,
-    version TEXT NOT NULL,
     definition TEXT NOT NULL,
-    created_at BIGINT NOT NULL,
     package TEXT,
     "plan" TEXT,
     is_selection BOOLEAN NOT NULL,
@@ -370,7 +367,6 @@ CREATE TABLE configuration (
     name TEXT NOT NULL,
     value TEXT,
     version INTEGER NOT NULL,
-    at BIGINT NOT NULL,
     PRIMARY KEY (name),
     CONSTRAINT configuration_version UNIQUE (version)
 );
@@ -564,7 +560,6 @@ CREATE TABLE worker_crashes (
     shard SMALLINT NOT NULL,
     worker TEXT NOT NULL,
     instance_id TEXT NOT NULL,
-    at BIGINT NOT NULL,
     PRIMARY KEY (run, n, attempt)
 );
 CREATE INDEX worker_crashes_instance_id ON worker_crashes (instance_id);
@@ -646,6 +641,7 @@ CREATE TABLE logs (
     start INTEGER NOT NULL,
     text TEXT NOT NULL,
     at INTEGER,
+    received_at BIGINT,
     PRIMARY KEY (run, n, attempt, stream, start)
 );
 
