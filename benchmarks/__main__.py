@@ -11,37 +11,29 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from benchmarks.in_flight import facebook
 from benchmarks.installation import start_installation
-from benchmarks.makespan import APP, measure_makespans, read_replays
 from benchmarks.metrics import EXIT_GOAL_MISSED
 from benchmarks.orchestrators import driver
 from benchmarks.orchestrators.workloads import WORKLOADS
 from benchmarks.slurm_site import site
 from benchmarks.soak import soak
-from benchmarks.staging_overlap import overlap
 from benchmarks.submission import SubmitMode, submit
-from benchmarks.suite import BENCHMARKS, TIMED_BENCHMARKS
-from benchmarks.transfer import transfer
+from benchmarks.suite import BENCHMARKS
 from tests.support.servers.process import install_cleanup_signal_handlers
 from warrener.runtime.logs import configure_logs
 from warrener.runtime.service import get_loop_factory
 
 SITE = "site"
 DEFAULT_TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, SITE: 10_000}
-DEFAULT_TASKS |= {"schedules": 10_000, "dailies": 1_000_000, "announcements": 1_000_000, "fanout": 100_000}
+DEFAULT_TASKS |= {"schedules": 10_000, "dailies": 1_000_000, "fanout": 100_000}
 DEFAULT_SECONDS = {
     "schedules": 400.0,
     "dailies": 600.0,
-    "announcements": 1_200.0,
     "facebook": 60.0,
-    "steady": 60.0,
 }
 
-MAKESPAN = "makespan"
-_MAKESPAN_HELP = "Replay each FILE, an execution in WfFormat, and compare its makespan with ideal list scheduling."
 
-_FILES = 10_000
-_RUNS = 50
 _VICTIMS = ("schedulers", "workers")
 _UI_PARTS = ("paint", "latency", "list", "viewers")
 
@@ -77,14 +69,7 @@ def main() -> int:
         tempfile.TemporaryDirectory(prefix="warrener-bench-") as directory,
         asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # Use the same event loop as the services.
     ):
-        special = {
-            MAKESPAN: _run_makespan,
-            SITE: _run_site,
-            SOAK: _run_soak,
-            transfer.__name__: _run_transfer,
-            "overlap": _run_overlap,
-        }
-        special |= _STANDALONE_BENCHMARKS
+        special = {SITE: _run_site, SOAK: _run_soak, **_STANDALONE_BENCHMARKS}
         runner.run(special.get(options.name, _run_benchmark)(options, Path(directory)))
     return EXIT_GOAL_MISSED if options.missed else 0
 
@@ -106,28 +91,11 @@ async def _run_benchmark(options: argparse.Namespace, directory: Path) -> None:
         metrics: Mapping[str, Any]
         if options.name == submit.__name__:
             metrics = await submit(installation, tasks, SubmitMode(options.by, options.clients, options.plain))
-        elif options.name in TIMED_BENCHMARKS:
-            metrics = await TIMED_BENCHMARKS[options.name](installation, tasks, seconds)
+        elif options.name == facebook.__name__:
+            metrics = await facebook(installation, tasks, seconds)
         else:
             metrics = await BENCHMARKS[options.name](installation, tasks)
     _print_metrics(options, metrics)
-
-
-async def _run_makespan(options: argparse.Namespace, directory: Path) -> None:
-    replays = read_replays(options.files, options.slots, options.bound)
-    async with (
-        asyncio.timeout(options.timeout),
-        start_installation(options.on, directory, slots=options.slots, app=APP) as installation,
-    ):
-        await measure_makespans(installation, replays, lambda metrics: _print_metrics(options, metrics))
-
-
-async def _run_locality(options: argparse.Namespace, _: Path) -> None:
-    """Simulate each FILE with its data at 4 sites, and compare the makespan with HEFT and greedy placement."""
-    from benchmarks.locality import locality
-
-    for file in options.files:
-        _print_metrics(options, locality(Path(file)))
 
 
 async def _run_pilots(options: argparse.Namespace, directory: Path) -> None:
@@ -137,28 +105,12 @@ async def _run_pilots(options: argparse.Namespace, directory: Path) -> None:
     _print_metrics(options, await asyncio.to_thread(measure_pilots, directory, options.tasks or 200))
 
 
-async def _run_kubernetes(options: argparse.Namespace, directory: Path) -> None:
-    """Measure the delay that Warrener adds before a Kubernetes Job is created, and after its Pod ends."""
-    from benchmarks.kubernetes import measure_delays
-
-    async with asyncio.timeout(options.timeout):
-        _print_metrics(options, {"on": "embedded", **await measure_delays(directory, options.tasks or 20)})
-
-
 async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
     """Run 4,096 cached queries for 5 keys on a fleet, and check that each key is computed once, without overlap."""
     from benchmarks.cache import cache
 
     metrics = await cache(directory, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
     _print_metrics(options, {"on": "fleet", **metrics})
-
-
-async def _run_snakemake(options: argparse.Namespace, directory: Path) -> None:
-    """Run 200 trivial Snakemake jobs with Warrener's executor, and with cluster-generic on a local shell."""
-    from benchmarks.snakemake_executor import compare_executors
-
-    metrics = await asyncio.to_thread(compare_executors, directory, options.tasks or 200, options.repeats)
-    _print_metrics(options, {"on": "embedded", **metrics})
 
 
 async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
@@ -173,20 +125,9 @@ async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
                 _print_metrics(options, {"part": part, **metrics})
 
 
-async def _run_s3(options: argparse.Namespace, directory: Path) -> None:
-    """Upload and download 1 GB (or --tasks MB) on a local MinIO, and compare the speed and the memory with rclone."""
-    from benchmarks.s3 import measure_s3
-
-    _print_metrics(options, await asyncio.to_thread(measure_s3, directory, options.tasks or 1_000))
-
-
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
-    "locality": _run_locality,
-    "snakemake": _run_snakemake,
     "pilots": _run_pilots,
-    "kubernetes": _run_kubernetes,
     "cache": _run_cache,
-    "s3": _run_s3,
     "ui": _run_ui,
 }
 """These import their modules lazily, so that the other benchmarks also run on commits that lack these features."""
@@ -202,21 +143,10 @@ async def _run_soak(options: argparse.Namespace, directory: Path) -> None:
     _print_metrics(options, await soak(options.on, directory, options.minutes, options.rate))
 
 
-async def _run_transfer(options: argparse.Namespace, directory: Path) -> None:
-    async with asyncio.timeout(options.timeout):
-        _print_metrics(options, await transfer(directory, options.tasks or _FILES))
-
-
-async def _run_overlap(options: argparse.Namespace, directory: Path) -> None:
-    async with asyncio.timeout(options.timeout):
-        _print_metrics(options, await overlap(options.on, directory, options.tasks or _RUNS))
-
-
 def _parse_options() -> argparse.Namespace:
-    others = submit, site, transfer, overlap
+    others = submit, site, facebook
     documented = {
         **BENCHMARKS,
-        **TIMED_BENCHMARKS,
         **{measure.__name__: measure for measure in others},
         **_STANDALONE_BENCHMARKS,
     }
@@ -224,7 +154,7 @@ def _parse_options() -> argparse.Namespace:
     lines += [f"  {name:<12} {workload.title.format(size=workload.size)}." for name, workload in WORKLOADS.items()]
     lines += ["", "Other benchmarks:"]
     lines += [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
-    lines += [f"  {MAKESPAN:<12} {_MAKESPAN_HELP}", f"  {SOAK:<12} {_SOAK_HELP}"]
+    lines += [f"  {SOAK:<12} {_SOAK_HELP}"]
     parser = argparse.ArgumentParser(
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -232,9 +162,8 @@ def _parse_options() -> argparse.Namespace:
         "To compare with other systems, see `everyday --help`, `--against --help` and `--against-queues --help`.\n"
         "To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
     )
-    names = [*documented, MAKESPAN, SOAK]
+    names = [*documented, SOAK]
     parser.add_argument("name", choices=names, metavar="NAME", help=", ".join(names))
-    parser.add_argument("files", nargs="*", metavar="FILE", help="makespan, locality: executions in WfFormat 1.5")
     parser.add_argument(
         "--on", choices=("embedded", "fleet"), default="embedded",
         help="embedded: one process, SQLite, in-process broker; fleet: separate processes with a private RabbitMQ node"
@@ -253,20 +182,13 @@ def _parse_options() -> argparse.Namespace:
         type=int,
         default=0,
         help="the maximum number of tasks (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000);"
-        " transfer: the number of small files (default 10,000); overlap: the number of runs (default 50);"
         " ui: the tasks of the large runs (default 100,000)",
     )
     parser.add_argument(
         "--seconds", "--step-seconds", type=float, default=0,
         help="the duration of facebook (default 60; 600 is the full test), or of one step of ui (default 30)",
     )  # fmt: skip
-    parser.add_argument("--slots", type=int, default=32, help="makespan: the number of concurrent tasks (default 32)")
-    parser.add_argument(
-        "--bound", type=float, default=20,
-        help="makespan: scale the run times so that the larger of the critical path and the work per slot takes this"
-        " many seconds (default 20)",
-    )  # fmt: skip
-    parser.add_argument("--repeats", type=int, default=1, help="cache, snakemake: the number of repeats (default 1)")
+    parser.add_argument("--repeats", type=int, default=1, help="cache: the number of repeats (default 1)")
     parser.add_argument("--kill", nargs="+", choices=_VICTIMS, default=[], help="cache: kill one of these per repeat")
     parser.add_argument(
         "--part", nargs="+", choices=_UI_PARTS, default=_UI_PARTS, help="ui: what to measure (default all)"
@@ -286,16 +208,14 @@ def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
     if options.timeout is None:
         options.timeout = 1_800 if options.name in ("ui", SITE) else 300
-    if (options.name in (MAKESPAN, "locality")) != bool(options.files):
-        parser.error("makespan and locality need at least one FILE, and the other benchmarks take none")
     if not options.minutes > 0 or not 0 < options.rate <= _MAX_RUNS_PER_S:
         parser.error(f"--minutes must be positive, and --rate must be positive and at most {_MAX_RUNS_PER_S}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):
         parser.error("--clients must be at least 1, and --plain requires --by rest")
     if options.name == "ui" and (0 < options.tasks < 100 or options.runs < 100 or options.viewer_rounds < 1):
         parser.error("ui needs --tasks and --runs of at least 100, and --viewer-rounds of at least 1")
-    if min(options.slots, options.repeats) < 1 or not 0 < options.bound < float("inf"):
-        parser.error("--slots and --repeats must be at least 1, and --bound must be positive")
+    if options.repeats < 1:
+        parser.error("--repeats must be at least 1")
     return options
 
 

@@ -31,9 +31,7 @@ _RESET_COLUMNS = {
 _COLUMNS = [column.name for column in tasks.c]
 
 
-async def insert_backlog(
-    store: Store, url: str, model: RunId, batch: str, number: int, *, all_ready: bool = False
-) -> None:
+async def insert_backlog(store: Store, url: str, model: RunId, batch: str, number: int) -> None:
     """Insert `number` unfinished tasks, in copies of the run `model`. `batch` is a unique prefix for the run keys."""
     now, rng = datetime.now(UTC), Random()
     shards = (await store.migrate(shards=64)).shards
@@ -45,7 +43,7 @@ async def insert_backlog(
             chunk = runs[start : start + _BATCH_SIZE]
             await store.transact(_make_run_insert(chunk))
             ids = [run.id for run in chunk]
-            ready, waiting = (ids, []) if all_ready else (ids[::2], ids[1::2])
+            ready, waiting = ids[::2], ids[1::2]
             await connection.execute(_build_copy_statement(_get_ready_columns(now)), model, ready)
             await connection.execute(_build_copy_statement(_get_waiting_columns(now)), model, waiting)
             await connection.execute(_INSERT_NEEDS, model, waiting)

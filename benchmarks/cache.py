@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from benchmarks.installation import DEFAULT_APP, BenchmarkInstallation, start_services
+from benchmarks.installation import APP, BenchmarkInstallation, start_services
 from tests.chaos.kill_loop.installations import FAST_SETTINGS
 from tests.support.servers.installation import LocalInstallation
 from warrener.core.ids import RunId, TaskRef
@@ -44,7 +44,7 @@ async def cache(directory: Path, queries: int, repeats: int, kill: Sequence[str]
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler@2", "job_submission")
-        fleet.run("bench@2", [sys.executable, "-m", DEFAULT_APP.module])
+        fleet.run("bench@2", [sys.executable, "-m", APP])
         async with start_services(fleet, fleet.rabbitmq.url, fleet.store_url) as installation:
             started_s = time.monotonic()
             while sums["repeats"] < repeats and not faults:

@@ -6,10 +6,9 @@ import asyncio
 import time
 from collections.abc import Awaitable
 from datetime import UTC, datetime
-from statistics import median
 
-from benchmarks.backlog import TASKS_PER_RUN, insert_backlog
-from benchmarks.installation import BenchmarkInstallation, make_call_workflow
+from benchmarks.backlog import TASKS_PER_RUN
+from benchmarks.installation import BenchmarkInstallation
 from benchmarks.multiple_schedulers import run_noop_tasks, wait_for_even_shards
 
 _WARM_UP = 4_000
@@ -48,27 +47,6 @@ async def limited(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
     await asyncio.sleep(_RELOAD_DELAY_S)
     direct = await _measure_rate(run_noop_tasks(installation, tasks, "counted", limits="all"))
     return {"tasks": tasks, **_compare_rates(claimed, plain), "ratio_without_claims": round(direct / plain, 2)}
-
-
-async def blocked(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Measure 1,000 no-op calls while a limit of zero blocks `--tasks` higher-priority ones (needs `--on fleet`)."""
-    if installation.fleet is None:
-        raise SystemExit("this benchmark inserts tasks directly into PostgreSQL: add --on fleet")
-    await _set_limit(installation, TASKS_PER_RUN)
-    model = await installation.run(
-        make_call_workflow("noop", TASKS_PER_RUN) | {"defaults": {"limits": "all", "priority": 9}}, "model"
-    )
-    await _set_limit(installation, 0)
-    rates = []
-    for number in (0, tasks):
-        await asyncio.to_thread(installation.fleet.stop, "scheduler")
-        await insert_backlog(installation.store, installation.fleet.store_url, model, "blocked", number, all_ready=True)
-        installation.fleet.restart("scheduler")
-        await run_noop_tasks(installation, _WARM_UP, f"warm-{number}")
-        rates.append(
-            median([await _measure_rate(run_noop_tasks(installation, 1_000, f"free-{number}-{n}")) for n in range(21)])
-        )
-    return {"blocked": tasks, **_compare_rates(rates[1], rates[0])}
 
 
 async def _set_limit(installation: BenchmarkInstallation, maximum: int) -> None:

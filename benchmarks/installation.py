@@ -6,7 +6,7 @@ import asyncio
 import gc
 import os
 import sys
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,16 +34,7 @@ from warrener_services.cli.launch.app_loader import load_apps
 SLOTS = 100
 
 
-@dataclass(frozen=True, slots=True)
-class BenchmarkApp:
-    """The module of a Python worker, and a function call with which to warm it up."""
-
-    module: str
-    function: str
-    args: Mapping[str, Any]
-
-
-DEFAULT_APP = BenchmarkApp("benchmarks.app", "bench.noop", {})
+APP = "benchmarks.app"
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,21 +96,19 @@ class BenchmarkInstallation:
 
 
 @asynccontextmanager
-async def start_installation(
-    mode: str, directory: Path, *, slots: int = SLOTS, app: BenchmarkApp = DEFAULT_APP
-) -> AsyncIterator[BenchmarkInstallation]:
+async def start_installation(mode: str, directory: Path) -> AsyncIterator[BenchmarkInstallation]:
     """Start an installation with one worker for the app, and wait until a task has run on it."""
     if mode == "embedded":
         async with (
-            start_embedded(directory / "state", slots=slots, apps=load_apps([app.module])) as running,
-            _connect(running.broker, running.settings, [], app) as client,
+            start_embedded(directory / "state", slots=SLOTS, apps=load_apps([APP])) as running,
+            _connect(running.broker, running.settings, []) as client,
         ):
             yield client
         return
-    fleet = LocalInstallation(directory, settings={"WARRENER_SLOTS": str(slots)})
+    fleet = LocalInstallation(directory, settings={"WARRENER_SLOTS": str(SLOTS)})
     await asyncio.to_thread(fleet.__enter__)
     try:
-        async with start_services(fleet, fleet.rabbitmq.url, fleet.store_url, app) as client:
+        async with start_services(fleet, fleet.rabbitmq.url, fleet.store_url) as client:
             yield client
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
@@ -127,18 +116,18 @@ async def start_installation(
 
 @asynccontextmanager
 async def start_services(
-    fleet: LocalInstallation, broker_url: str, store_url: str, app: BenchmarkApp = DEFAULT_APP
+    fleet: LocalInstallation, broker_url: str, store_url: str
 ) -> AsyncIterator[BenchmarkInstallation]:
     """Run the scheduler and the worker `bench` on servers that are already running, until the context exits."""
     env = {"WARRENER_BROKER": broker_url, "WARRENER_STORE": store_url}
     try:
         fleet.run("scheduler", [sys.executable, "-m", "warrener_services.scheduler"], **env)
-        worker = [sys.executable, "-m", "warrener_services.cli", "serve", "app", app.module]
+        worker = [sys.executable, "-m", "warrener_services.cli", "serve", "app", APP]
         fleet.run("bench", worker, PYTHONPATH=str(Path(__file__).parents[1]), **env)
         settings = Settings.read(state=fleet.state, broker=broker_url, store=store_url)
         async with open_broker(settings.broker, name="bench") as broker:
             pids = [fleet.pid("scheduler"), fleet.pid("bench")]
-            async with _connect(broker, settings, pids, app, fleet) as client:
+            async with _connect(broker, settings, pids, fleet) as client:
                 gc.collect()
                 # Otherwise the garbage collector could pause this process during a measurement to scan its modules.
                 gc.freeze()
@@ -150,12 +139,12 @@ async def start_services(
 
 @asynccontextmanager
 async def _connect(
-    broker: Broker, settings: Settings, pids: list[int], app: BenchmarkApp, fleet: LocalInstallation | None = None
+    broker: Broker, settings: Settings, pids: list[int], fleet: LocalInstallation | None = None
 ) -> AsyncIterator[BenchmarkInstallation]:
     orchestrator = AmqpClient(broker, read_submit_key(settings.keys_dir), "bench", Random())
     async with open_store(settings.store_url) as store, orchestrator as client:
         found = BenchmarkInstallation(client, store, pids, broker, settings, fleet)
-        first = {"call": {"function": app.function, "args": dict(app.args)}}
+        first = {"call": {"function": "bench.noop", "args": {}}}
         await found.run({"workflow": "warm-up", "tasks": {"first": first}}, "warm-up")
         yield found
 

@@ -1,4 +1,4 @@
-"""The basic benchmarks, and the table of all benchmarks that run on a `BenchmarkInstallation`.
+"""The `throughput` benchmark, and the table of the benchmarks that run on a `BenchmarkInstallation`.
 
 Each benchmark returns its metrics. The first line of its docstring is its help text.
 """
@@ -8,14 +8,10 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
 
-from benchmarks.events import announcements, fanout, ingest, subscribe_to_all
-from benchmarks.fair_share import blocked, limited, owners
-from benchmarks.flood import flood
-from benchmarks.in_flight import facebook
+from benchmarks.events import fanout
+from benchmarks.fair_share import limited, owners
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow
-from benchmarks.jobs import steady
 from benchmarks.large_runs import large
 from benchmarks.multiple_schedulers import schedulers
 from benchmarks.schedules import dailies, schedules
@@ -60,49 +56,8 @@ async def throughput(installation: BenchmarkInstallation, tasks: int, name: str 
     }
 
 
-async def watched(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Compare the throughput with and without a subscription to all events."""
-    await throughput(installation, tasks // 4, "warm")
-    plain = (await throughput(installation, tasks))["tasks_per_s"]
-    async with subscribe_to_all(installation):
-        metrics = await throughput(installation, tasks, "watched")
-    return metrics | {"ratio": round(metrics["tasks_per_s"] / plain, 2)}
-
-
-async def items(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Time a map over 10,000 items, with one call before it and one after it."""
-    number = min(tasks, 10_000)
-    spec = {"function": "bench.noop", "args": {}}
-    workflow: dict[str, Any] = {
-        "workflow": "map",
-        "tasks": {
-            "first": {"call": spec},
-            "each": {"needs": ["first"], "for_each": {"over": [*range(number)], "max_items": number}, "call": spec},
-            "last": {"needs": ["each"], "call": spec},
-        },
-    }
-    cpu_s = installation.get_cpu_s()
-    seconds = await _time_s(installation.run(workflow, "map"))
-    return {
-        "tasks": number + 3,
-        "tasks_per_s": round((number + 3) / seconds),
-        "cpu_s_per_1000": round((installation.get_cpu_s() - cpu_s) / number * 1000, 3),
-        "rss_mib": round(installation.get_rss_mib()),
-    }
-
-
 Benchmark = Callable[[BenchmarkInstallation, int], Awaitable[Mapping[str, object]]]
-BENCHMARKS: dict[str, Benchmark] = {measure.__name__: measure for measure in (throughput, schedulers)}
-BENCHMARKS |= {"map": items, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
-BENCHMARKS |= {"owners": owners, "limited": limited, "blocked": blocked, "schedules": schedules}
-BENCHMARKS |= {measure.__name__: measure for measure in (dailies, ingest, announcements, fanout, watched)}
-
-TimedBenchmark = Callable[[BenchmarkInstallation, int, float], Awaitable[Mapping[str, object]]]
-TIMED_BENCHMARKS: dict[str, TimedBenchmark] = {"facebook": facebook, "steady": steady}
-"""The benchmarks whose duration is set with `--seconds`."""
-
-
-async def _time_s(work: Awaitable[object]) -> float:
-    begun = time.perf_counter()
-    await work
-    return round(time.perf_counter() - begun, 3)
+BENCHMARKS: dict[str, Benchmark] = {
+    measure.__name__: measure
+    for measure in (throughput, schedulers, urgent, waiting, large, owners, limited, schedules, dailies, fanout)
+}

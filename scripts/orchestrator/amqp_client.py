@@ -97,15 +97,6 @@ class AmqpClient:
             for request in requests:
                 self._pending.pop(request.key, None)
 
-    async def submit_without_reply(self, workflow: dict[str, Any], requests: Sequence[RunSubmission]) -> None:
-        """Publish a submission without waiting for the reply, as a badly behaved client would.
-
-        Raises:
-            QueueFullError: If the submission queue is full.
-        """
-        body = encode(SubmitMessage(owner=self._owner, workflow=workflow, runs=list(requests)))
-        await self._send(SubmitMessage.KIND, body, _get_priority(requests))
-
     async def cancel(self, runs: Sequence[RunId]) -> None:
         """Request the cancellation of runs. Their events show when it has taken effect."""
         await self._send(CancelRunsMessage.KIND, encode(CancelRunsMessage(owner=self._owner, runs=list(runs))))

@@ -27,7 +27,6 @@ from warrener.worker.models import ActiveAttempt
 from warrener_services.job_submission.logs import FullLogStore
 
 WAIT_FOR_GO = "while [ ! -e go ]; do sleep 0.02; done"
-DEADLINE_S = 15.0
 
 
 @pytest.fixture

@@ -21,7 +21,6 @@ from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 
 TOP: dict[str, Any] = {"params": {"x": "old"}, "workflows": {"inner": {"tasks": {"first": call()}}}}
-ARGS = {"x": "{{ params.x }}", "item": "{{ item }}"}
 
 
 def start(harness: SchedulerHarness, tasks: dict[str, Any], *finally_tasks: str, **top: Any) -> RunId:
