@@ -12,14 +12,13 @@ GENERATORS = {
     "architecture": "the layer diagram and the package table, from the import contracts",
     "asyncapi": "the AMQP contract, from the message types and the topology",
     "everyday_chart": "the chart of the everyday commands, from benchmarks/results",
-    "language": "the list of workflow fields that are not implemented yet",
     "man_page": "the manual page, from the help texts of the CLI",
     "metrics": "the Prometheus metrics and alert rules, from their definitions",
     "performance": "the comparisons with other systems, from benchmarks/results",
     "performance_chart": "the chart of the comparison with other orchestrators, from benchmarks/results",
     "permissions": "the role of each route and page, from the gateway's table",
     "settings": "the settings reference, from the settings classes",
-    "states": "the state diagrams and join tables, from the transition tables",
+    "states": "the changes of task and run states, from the transition tables",
 }
 """The modules of this package. Each has `FILE`, a path below docs/, and `render_page`, which returns its new text."""
 

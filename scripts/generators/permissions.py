@@ -1,6 +1,8 @@
-"""Generates the table of routes and roles from the gateway's own table."""
+"""Generates the routes of each role from the gateway's own table."""
 
 from __future__ import annotations
+
+from collections import defaultdict
 
 from generators.base import replace_section
 from warrener_services.gateway.app import list_route_permissions
@@ -8,29 +10,23 @@ from warrener_services.gateway.permissions import CHANGE_RUN, PUBLIC, Permission
 
 FILE = "reference/permissions.md"
 
-_SCOPES = {
-    RoleScope.PROJECT: "the selected project",
-    RoleScope.OBJECT: "the object's project",
-    RoleScope.BODY: "each run's project",
-    RoleScope.SECTIONS: "as for the `PUT` of each section",
-    RoleScope.LIST: "the selected project, or else any",
-    RoleScope.SHARED: "any project",
-}
+_OWN_RUNS = "Submitter for their own runs, maintainer for all"
+_TITLES = ("No login", "Any user", "Viewer in any project", "Viewer", "Submitter", _OWN_RUNS, "Maintainer", "Admin")
 
 
 def render_page(page: str) -> str:
-    """Return the page with the current tables."""
-    tables = {name: ["| request | lowest role | in |", "|---|---|---|"] for name in ("routes", "pages")}
+    """Return the page with a section of routes for each role, from the lowest to the highest."""
+    routes = defaultdict(list)
     for route, permission in sorted(list_route_permissions().items(), key=lambda item: item[0].split()[::-1]):
-        is_api = route.split()[1].startswith(("/api/", "/health", "/metrics"))
-        row = f"| `{route}` | {_describe_role(permission)} | {_SCOPES.get(permission.scope, '')} |"
-        tables["routes" if is_api else "pages"].append(row)
-    for name, rows in tables.items():
-        page = replace_section(page, name, "\n".join(rows))
-    return page
+        method, path = route.split()
+        routes[_get_title(permission)].append(f"    {method:<7}{path}")
+    sections = ["\n".join([f"### {title}", "", *routes[title]]) for title in sorted(routes, key=_TITLES.index)]
+    return replace_section(page, "routes", "\n\n".join(sections))
 
 
-def _describe_role(permission: Permission) -> str:
+def _get_title(permission: Permission) -> str:
     if permission == CHANGE_RUN:
-        return "submitter (own runs), maintainer"
-    return permission.role or ("no login" if permission == PUBLIC else "any user")
+        return _OWN_RUNS
+    if permission.role is None:
+        return "No login" if permission == PUBLIC else "Any user"
+    return permission.role.capitalize() + (" in any project" if permission.scope is RoleScope.SHARED else "")

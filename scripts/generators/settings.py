@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from generators.base import replace_section
+from warrener.config.dynamic import DYNAMIC_SETTINGS
 from warrener_services.cli.settings_reference import (
     SETTING_GROUPS,
     format_default,
@@ -31,5 +32,6 @@ def _render_table(group: str) -> str:
 
 
 def render_page(current: str) -> str:
-    """Return the page with its generated section updated."""
-    return replace_section(current, "settings", render_tables())
+    """Return the page with its generated sections updated."""
+    dynamic = ", ".join(f"`{name}`" for name in sorted(DYNAMIC_SETTINGS))
+    return replace_section(replace_section(current, "dynamic", f"{dynamic}."), "settings", render_tables())

@@ -5,7 +5,7 @@ edge is *satisfied*, *void* (the run took another branch) or *broken*. The task'
 a decision to run, skip or fail the task, according to `JOIN_RULES`.
 
 A skip therefore propagates through `all_succeeded` joins, and stops at a join that tolerates it. Only `any` lets a task
-run before all of its dependencies have finished. `scripts/generate` renders both tables for the documentation.
+run before all of its dependencies have finished.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Derives a job's status from its Job, its Pod and their events. These functions do no I/O.
 
 A job has ended only if none of its containers can be running: its Pod has terminated or no longer exists. A failed Job
-is not enough, because its Pod may be on a node that is merely cut off. docs/reference/kubernetes.md lists all cases.
+is not enough, because its Pod may be on a node that is merely cut off. See docs/reference/kubernetes.md.
 """
 
 from __future__ import annotations

@@ -74,11 +74,8 @@ def terminal(tmp_path_factory: pytest.TempPathFactory, external_server: str, add
         "STAGE_ROOTS": directory,
     }
     terminal = Terminal.create(directory, **{f"WARRENER_{name}": str(value) for name, value in settings.items()})
-    for page in ("data", "events"):
-        for n, text in enumerate(
-            re.findall(r"```yaml\n(.*?)```", (DOCS / f"reference/{page}.md").read_text(), re.DOTALL)
-        ):
-            (directory / f"{page}{n}.yaml").write_text(text)
+    for n, text in enumerate(re.findall(r"```yaml\n(.*?)```", (DOCS / "reference/data.md").read_text(), re.DOTALL)):
+        (directory / f"data{n}.yaml").write_text(text)
     with terminal.run_up():
         yield terminal
 
@@ -100,7 +97,7 @@ def test_data_and_events_documentation_examples_work(terminal: Terminal, client:
     client.submit(terminal.directory / "data0.yaml")
     wait_until_sync(lambda: client.get_dataset("maps").versions)
     assert "← sst/2026-03-01 v1  checked, by fetch" in terminal.check_output("data", "show", "maps", "--upstream")
-    terminal.check_output("admin", "apply", "events0.yaml")
+    terminal.check_output("admin", "apply", "data2.yaml")
     terminal.check_output("events", "ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
     wait_until_sync(lambda: client.list_history("source/granules"))
     assert "the event is not valid JSON" in terminal.check_output("events", "history", "source/granules")

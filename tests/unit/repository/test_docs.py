@@ -133,7 +133,6 @@ def test_asyncapi_contract_covers_every_message_and_has_valid_refs() -> None:
     ("example", "page"),
     [
         ("submit_by_amqp.py", "reference/amqp.md"),
-        ("worker_by_amqp.py", "reference/amqp.md"),
         ("calls.py", "reference/client.md"),
     ],
 )
