@@ -62,9 +62,9 @@ def test_curves_are_compared_point_by_point() -> None:
 
 @pytest.mark.parametrize(("metrics", "code"), [({"met": False}, EXIT_GOAL_MISSED), ({"met": True}, 0), ({}, 0)])
 def test_a_missed_goal_sets_the_exit_code(metrics: dict[str, bool], code: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("benchmarks.locality.locality", lambda _: metrics)
+    monkeypatch.setattr("benchmarks.pilots.measure_pilots", lambda *_: metrics)
     monkeypatch.setattr("benchmarks.__main__.configure_logs", lambda _: None)
-    monkeypatch.setattr("sys.argv", ["bench", "locality", "execution.json"])
+    monkeypatch.setattr("sys.argv", ["bench", "pilots"])
     assert main() == code
 
 
