@@ -1,0 +1,3 @@
+workflow: approval
+tasks:
+  ship: {approve: {}, shell: echo shipped}

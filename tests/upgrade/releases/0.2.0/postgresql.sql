@@ -1,0 +1,1251 @@
+SELECT pg_catalog.set_config('search_path', '', false);
+CREATE TABLE public.alerts (
+    id bigint NOT NULL,
+    message_id text,
+    incident text NOT NULL,
+    kind text NOT NULL,
+    subject text NOT NULL,
+    text text NOT NULL,
+    severity text,
+    site text NOT NULL,
+    owner text NOT NULL,
+    cause text NOT NULL,
+    suggested_command text NOT NULL,
+    excerpt text NOT NULL,
+    resolved boolean NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL,
+    at bigint NOT NULL,
+    processed_at bigint,
+    repeats integer DEFAULT 0 NOT NULL,
+    resolved_at bigint,
+    resolution text,
+    acked_at bigint,
+    acked_by text,
+    note text
+);
+CREATE SEQUENCE public.alerts_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.alerts_id_seq OWNED BY public.alerts.id;
+CREATE TABLE public.api_tokens (
+    id text NOT NULL,
+    digest text NOT NULL,
+    "user" text NOT NULL,
+    name text NOT NULL,
+    limited_to text,
+    created_at bigint NOT NULL,
+    expires_at bigint NOT NULL
+);
+CREATE TABLE public.attempts (
+    run text NOT NULL,
+    n integer NOT NULL,
+    attempt integer NOT NULL,
+    transition text NOT NULL,
+    worker text,
+    dispatched_at bigint,
+    started_at bigint,
+    ended_at bigint NOT NULL,
+    cause text,
+    message text,
+    exit_code integer,
+    was_circuit_open boolean NOT NULL,
+    ready_at bigint,
+    job_id text,
+    node text,
+    in_pilot boolean
+);
+CREATE TABLE public.audit_entries (
+    run text NOT NULL,
+    action text NOT NULL,
+    at bigint NOT NULL,
+    actor text,
+    reason text,
+    detail text,
+    problem text,
+    id bigint NOT NULL
+);
+CREATE SEQUENCE public.audit_entries_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.audit_entries_id_seq OWNED BY public.audit_entries.id;
+CREATE TABLE public.audit_events (
+    at bigint NOT NULL,
+    "user" text NOT NULL,
+    token_id text NOT NULL,
+    address text NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL,
+    method text NOT NULL,
+    path text NOT NULL,
+    status integer NOT NULL,
+    detail text NOT NULL,
+    requests integer NOT NULL,
+    id bigint NOT NULL
+);
+CREATE SEQUENCE public.audit_events_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.audit_events_id_seq OWNED BY public.audit_events.id;
+CREATE TABLE public.backfills (
+    id text NOT NULL,
+    begins_at bigint NOT NULL,
+    ends_at bigint NOT NULL,
+    parallel integer NOT NULL,
+    newest_first boolean NOT NULL,
+    force boolean NOT NULL,
+    task_class text,
+    total integer NOT NULL,
+    by text NOT NULL,
+    at bigint NOT NULL,
+    cursor bigint NOT NULL,
+    desired_state text NOT NULL,
+    started integer NOT NULL,
+    existing integer NOT NULL,
+    rejected integer NOT NULL,
+    finished_at bigint,
+    only_failed boolean NOT NULL,
+    schedule text NOT NULL,
+    version integer NOT NULL
+);
+CREATE TABLE public.buckets (
+    name text NOT NULL,
+    tokens double precision NOT NULL,
+    at bigint NOT NULL,
+    full_at bigint NOT NULL
+);
+CREATE TABLE public.cache_stats (
+    project text DEFAULT 'default'::text NOT NULL,
+    lookups bigint NOT NULL,
+    hits bigint NOT NULL,
+    waited bigint NOT NULL,
+    executed bigint NOT NULL,
+    failed bigint NOT NULL,
+    lost bigint NOT NULL
+);
+CREATE TABLE public.tasks (
+    run text NOT NULL,
+    n integer NOT NULL,
+    shard smallint NOT NULL,
+    name text NOT NULL,
+    kind text NOT NULL,
+    scheduling_key text NOT NULL,
+    workflow text NOT NULL,
+    spec text NOT NULL,
+    templated boolean NOT NULL,
+    policy text NOT NULL,
+    groups text DEFAULT '[]'::text NOT NULL,
+    priority smallint NOT NULL,
+    slots integer NOT NULL,
+    deadline_at bigint NOT NULL,
+    fanout integer NOT NULL,
+    state text NOT NULL,
+    unmet_needs integer NOT NULL,
+    level smallint NOT NULL,
+    minus_path_s double precision NOT NULL,
+    ready_at bigint,
+    queued_at bigint,
+    due_at bigint,
+    attempt integer NOT NULL,
+    tries integer NOT NULL,
+    requeues integer NOT NULL,
+    worker text,
+    instance_id text,
+    dispatched_at bigint,
+    started_at bigint,
+    finished_at bigint,
+    cause text,
+    message text,
+    exit_code integer,
+    output text,
+    project text DEFAULT 'default'::text NOT NULL,
+    join_verdicts smallint,
+    excused boolean,
+    first_attempt integer,
+    parent integer,
+    flags smallint DEFAULT 0 NOT NULL,
+    wait_type text,
+    wait_state text,
+    child_run text,
+    files text,
+    cache_miss text,
+    partial_output_dir text,
+    partial_output_host text,
+    job_id text,
+    node text,
+    in_pilot boolean,
+    auto_memory_bytes bigint,
+    named_pool text,
+    changed bigint,
+    owner text NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='20000', autovacuum_analyze_scale_factor='0.02', autovacuum_analyze_threshold='20000', fillfactor='90');
+CREATE SEQUENCE public.changes
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.changes OWNED BY public.tasks.changed;
+CREATE TABLE public.circuits (
+    name text NOT NULL,
+    at bigint NOT NULL,
+    reason text NOT NULL,
+    faults bigint NOT NULL,
+    opened_at bigint,
+    next_try_at bigint,
+    probes bigint NOT NULL,
+    prober bigint
+);
+CREATE TABLE public.compacted_occurrences (
+    schedule text NOT NULL,
+    day bigint NOT NULL,
+    started integer NOT NULL,
+    skipped integer NOT NULL,
+    seconds bytea NOT NULL,
+    skipped_seconds bytea NOT NULL,
+    first_clock_at bigint
+);
+CREATE TABLE public.configuration (
+    name text NOT NULL,
+    value text,
+    version integer NOT NULL
+);
+CREATE TABLE public.consumers (
+    name text NOT NULL,
+    type text NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL,
+    owner text NOT NULL,
+    rule text NOT NULL,
+    "offset" bigint NOT NULL,
+    due_at bigint,
+    paused_at bigint,
+    last_run text,
+    blocked text NOT NULL,
+    counts text NOT NULL,
+    recent text NOT NULL,
+    is_stalled boolean NOT NULL
+);
+CREATE TABLE public.datasets (
+    topic text NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL,
+    versions bigint NOT NULL,
+    newest_at bigint,
+    fresh_s double precision,
+    due_at bigint
+);
+CREATE TABLE public.dead_letters (
+    id bigint NOT NULL,
+    message_id text NOT NULL,
+    reason text NOT NULL,
+    exchange text NOT NULL,
+    routing_key text NOT NULL,
+    kind text NOT NULL,
+    body bytea NOT NULL,
+    headers text NOT NULL,
+    at bigint NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL
+);
+CREATE SEQUENCE public.dead_letters_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.dead_letters_id_seq OWNED BY public.dead_letters.id;
+CREATE TABLE public.deliveries (
+    consumer text NOT NULL,
+    "offset" bigint NOT NULL,
+    outcome text NOT NULL,
+    at bigint NOT NULL,
+    key text,
+    detail text NOT NULL,
+    run text
+);
+CREATE TABLE public.deployed (
+    schedule text NOT NULL,
+    version integer NOT NULL,
+    digest text,
+    rule text,
+    since bigint NOT NULL,
+    owner text NOT NULL,
+    by text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.email_addresses (
+    owner text NOT NULL,
+    address text,
+    pending_address text,
+    code_digest text,
+    set_at bigint NOT NULL
+);
+CREATE TABLE public.entries (
+    "offset" bigint NOT NULL,
+    topic text NOT NULL,
+    key text NOT NULL,
+    body text NOT NULL,
+    at bigint NOT NULL,
+    due_at bigint NOT NULL
+);
+CREATE TABLE public.history (
+    run text NOT NULL,
+    "position" integer NOT NULL,
+    entry text NOT NULL
+);
+CREATE TABLE public.inbox (
+    message_id text NOT NULL,
+    at bigint NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='20000');
+CREATE TABLE public.inbox_items (
+    id bigint NOT NULL,
+    type text NOT NULL,
+    subject text NOT NULL,
+    body text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE SEQUENCE public.inbox_items_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.inbox_items_id_seq OWNED BY public.inbox_items.id;
+CREATE TABLE public.installation (
+    id smallint NOT NULL,
+    shards smallint NOT NULL,
+    changes bigint,
+    secrets_public_key text
+);
+CREATE TABLE public.interests (
+    topic text NOT NULL,
+    key text NOT NULL,
+    wait text NOT NULL
+);
+CREATE TABLE public.items (
+    run text NOT NULL,
+    n integer NOT NULL,
+    first integer NOT NULL,
+    items text NOT NULL
+);
+CREATE TABLE public.journal (
+    id smallint NOT NULL,
+    "offset" bigint NOT NULL
+);
+CREATE TABLE public.limit_allocations (
+    name text NOT NULL,
+    scheduler text NOT NULL,
+    size integer NOT NULL,
+    used integer NOT NULL,
+    wanted integer NOT NULL,
+    max_units integer NOT NULL,
+    starved_rounds integer NOT NULL
+);
+CREATE TABLE public.limits (
+    name text NOT NULL,
+    maximum integer NOT NULL,
+    starts integer,
+    per_s double precision,
+    burst integer,
+    by text NOT NULL,
+    reason text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.links (
+    name text NOT NULL,
+    role text NOT NULL,
+    topic text NOT NULL,
+    since bigint NOT NULL
+);
+CREATE TABLE public.login_codes (
+    digest text NOT NULL,
+    expires_at bigint NOT NULL,
+    "user" text NOT NULL,
+    token_id text
+);
+CREATE TABLE public.logs (
+    run text NOT NULL,
+    n integer NOT NULL,
+    attempt integer NOT NULL,
+    stream text NOT NULL,
+    start integer NOT NULL,
+    text text NOT NULL,
+    at integer,
+    received_at bigint
+);
+CREATE TABLE public.maps (
+    run text NOT NULL,
+    n integer NOT NULL,
+    shard smallint NOT NULL,
+    first integer NOT NULL,
+    size integer NOT NULL,
+    created integer NOT NULL,
+    ended integer NOT NULL,
+    failed integer NOT NULL,
+    is_open boolean NOT NULL
+);
+CREATE TABLE public.needs (
+    run text NOT NULL,
+    upstream integer NOT NULL,
+    n integer NOT NULL,
+    condition text,
+    cases text
+);
+CREATE TABLE public.notifications (
+    token text NOT NULL,
+    destination text NOT NULL,
+    "group" text NOT NULL,
+    content text NOT NULL,
+    opened_at bigint NOT NULL,
+    due_at bigint NOT NULL,
+    next_try_at bigint NOT NULL,
+    window_s double precision NOT NULL,
+    tries integer NOT NULL,
+    sealed boolean NOT NULL,
+    claimed_by text,
+    ended_at bigint,
+    outcome text,
+    webhook text,
+    project text DEFAULT 'default'::text NOT NULL,
+    id bigint NOT NULL
+);
+CREATE SEQUENCE public.notifications_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.notifications_id_seq OWNED BY public.notifications.id;
+CREATE TABLE public.occurrences (
+    schedule text NOT NULL,
+    logical_time bigint NOT NULL,
+    origin text NOT NULL,
+    origin_type text NOT NULL,
+    offset_s integer NOT NULL,
+    tz text NOT NULL,
+    version integer NOT NULL,
+    at bigint NOT NULL,
+    state text NOT NULL,
+    reason text,
+    detail text,
+    run text,
+    run_state text,
+    run_finished_at bigint,
+    triggered_by text,
+    superseded_by bigint
+);
+CREATE TABLE public.outbox (
+    message_id text NOT NULL,
+    shard smallint NOT NULL,
+    exchange text NOT NULL,
+    routing_key text NOT NULL,
+    kind text NOT NULL,
+    body bytea NOT NULL,
+    priority smallint NOT NULL,
+    mandatory boolean NOT NULL,
+    correlation_id text,
+    headers text NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='10000', autovacuum_analyze_scale_factor='0', autovacuum_analyze_threshold='10000');
+CREATE TABLE public.pending_batches (
+    consumer text NOT NULL,
+    key text NOT NULL,
+    offsets text NOT NULL,
+    size bigint NOT NULL,
+    at bigint NOT NULL,
+    due_at bigint,
+    superseded text NOT NULL,
+    is_quorum boolean NOT NULL
+);
+CREATE TABLE public.pilots (
+    run text NOT NULL,
+    worker text NOT NULL,
+    job_id text NOT NULL,
+    node text NOT NULL,
+    cpus integer NOT NULL,
+    tasks integer NOT NULL,
+    elapsed_s double precision NOT NULL,
+    busy_cpu_s double precision NOT NULL
+);
+CREATE TABLE public.pools (
+    name text NOT NULL,
+    projects text,
+    user_number integer NOT NULL,
+    oldest_user_number integer NOT NULL,
+    requires_containers boolean NOT NULL,
+    revoked_at bigint
+);
+CREATE TABLE public.project_members (
+    project text DEFAULT 'default'::text NOT NULL,
+    kind text NOT NULL,
+    name text NOT NULL,
+    role text NOT NULL
+);
+CREATE TABLE public.projects (
+    name text NOT NULL,
+    description text NOT NULL,
+    max_priority bigint,
+    max_active_runs bigint,
+    max_stored_bytes bigint,
+    stored_bytes bigint NOT NULL
+);
+CREATE TABLE public.quarantines (
+    host text NOT NULL,
+    failure_count integer NOT NULL,
+    quarantine_count integer NOT NULL,
+    until bigint,
+    reason text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.reads (
+    run text NOT NULL,
+    "offset" bigint NOT NULL,
+    since bigint NOT NULL
+);
+CREATE TABLE public.resource_suggestions (
+    project text DEFAULT 'default'::text NOT NULL,
+    workflow text NOT NULL,
+    task text NOT NULL,
+    day bigint NOT NULL,
+    memory_bytes bigint NOT NULL,
+    time_s bigint NOT NULL
+);
+CREATE TABLE public.restore_points (
+    number integer NOT NULL,
+    last_run text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.results (
+    key text NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL,
+    workflow text NOT NULL,
+    task text NOT NULL,
+    run text NOT NULL,
+    n bigint NOT NULL,
+    root text NOT NULL,
+    ticket text NOT NULL,
+    at bigint NOT NULL,
+    output text,
+    due_at bigint,
+    is_invalidated boolean NOT NULL,
+    attempt bigint NOT NULL,
+    task_id text NOT NULL,
+    used_at bigint NOT NULL,
+    parts text NOT NULL,
+    holder_run text,
+    files text
+);
+CREATE TABLE public.retained_limits (
+    run text NOT NULL,
+    n integer NOT NULL,
+    name text NOT NULL,
+    units integer NOT NULL,
+    shard smallint NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.run_annotations (
+    run text NOT NULL,
+    n integer NOT NULL,
+    text text NOT NULL
+);
+CREATE TABLE public.run_commands (
+    id bigint NOT NULL,
+    shard smallint NOT NULL,
+    run text NOT NULL,
+    action text NOT NULL,
+    at bigint NOT NULL,
+    reason text,
+    detail text,
+    actor text,
+    deferred boolean
+);
+CREATE SEQUENCE public.run_commands_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.run_commands_id_seq OWNED BY public.run_commands.id;
+CREATE TABLE public.run_outcomes (
+    run text NOT NULL,
+    workflow text NOT NULL,
+    "time" bigint NOT NULL,
+    state text,
+    finished_at bigint NOT NULL
+);
+CREATE TABLE public.run_times (
+    workflow text NOT NULL,
+    task text NOT NULL,
+    mean_s double precision NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.runs (
+    id text NOT NULL,
+    shard smallint NOT NULL,
+    owner text NOT NULL,
+    key text NOT NULL,
+    workflow text NOT NULL,
+    digest text NOT NULL,
+    params text NOT NULL,
+    priority smallint,
+    logical_time bigint,
+    state text NOT NULL,
+    accepted_at bigint NOT NULL,
+    tasks integer NOT NULL,
+    unfinished integer NOT NULL,
+    failed integer NOT NULL,
+    cancelled integer NOT NULL,
+    site text,
+    site_directory text,
+    finished_at bigint,
+    project text DEFAULT 'default'::text NOT NULL,
+    paused_at bigint,
+    final_task_count integer,
+    on_failure text,
+    halted boolean,
+    outcome text,
+    groups text,
+    max_parallel integer,
+    parent text,
+    parent_n integer,
+    task_class text,
+    concurrency text,
+    max_runs integer,
+    when_full text,
+    notify_ended boolean,
+    notify_failed boolean,
+    notify_late boolean,
+    notify_to text,
+    blocked boolean,
+    origin_type text,
+    origin_id text,
+    deadline_base_at bigint,
+    not_before bigint,
+    expires_at bigint,
+    cancelled_by_operator boolean,
+    has_files boolean,
+    hidden_tasks integer,
+    origin_max integer,
+    origin_workflow text,
+    waits_for text,
+    queue_priority smallint,
+    previous_state text,
+    previous_finished_at bigint,
+    rerun_pending boolean,
+    retry_class text,
+    force boolean,
+    check_inputs boolean,
+    trigger_chain text,
+    target text,
+    submitted_by text,
+    continues text,
+    repeated_tasks text,
+    env_id text,
+    waits_for_env boolean
+)
+WITH (autovacuum_vacuum_scale_factor='0.05', fillfactor='80');
+CREATE TABLE public.schedule_refreshes (
+    id bigint NOT NULL,
+    shard smallint NOT NULL,
+    schedule text NOT NULL
+);
+CREATE SEQUENCE public.schedule_refreshes_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.schedule_refreshes_id_seq OWNED BY public.schedule_refreshes.id;
+CREATE TABLE public.schedulers (
+    name text NOT NULL,
+    instance_id text NOT NULL,
+    heartbeat bigint NOT NULL
+);
+CREATE TABLE public.schedules (
+    name text NOT NULL,
+    shard smallint NOT NULL,
+    cursor bigint NOT NULL,
+    next_at bigint,
+    due_at bigint,
+    waiting integer NOT NULL,
+    backfilled_until bigint,
+    is_lagging boolean NOT NULL,
+    paused_at bigint,
+    pause_reason text NOT NULL,
+    version integer NOT NULL
+);
+CREATE TABLE public.scheduling (
+    version integer NOT NULL,
+    text text NOT NULL,
+    by text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.schema_version (
+    revision integer NOT NULL,
+    warrener text NOT NULL
+);
+CREATE TABLE public.secrets (
+    project text DEFAULT 'default'::text NOT NULL,
+    name text NOT NULL,
+    sealed text NOT NULL,
+    by text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.sessions (
+    digest text NOT NULL,
+    expires_at bigint NOT NULL,
+    idle_expires_at bigint NOT NULL,
+    "user" text NOT NULL,
+    token_id text
+);
+CREATE TABLE public.shards (
+    shard smallint NOT NULL,
+    leader text,
+    epoch bigint NOT NULL,
+    heartbeat bigint NOT NULL,
+    at bigint
+);
+CREATE TABLE public.share_usage (
+    task_queue text NOT NULL,
+    key text NOT NULL,
+    scheduler text NOT NULL,
+    slot_s double precision NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.stale_reports (
+    run text NOT NULL,
+    n integer NOT NULL,
+    attempt integer NOT NULL,
+    worker text NOT NULL,
+    reason text NOT NULL,
+    report text NOT NULL,
+    at bigint NOT NULL,
+    id bigint NOT NULL
+);
+CREATE SEQUENCE public.stale_reports_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.stale_reports_id_seq OWNED BY public.stale_reports.id;
+CREATE TABLE public.subscriptions (
+    name text NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL,
+    rule text NOT NULL,
+    "offset" bigint NOT NULL,
+    dropped bigint NOT NULL,
+    holder text NOT NULL,
+    due_at bigint,
+    faults bigint NOT NULL,
+    message text NOT NULL
+);
+CREATE TABLE public.suspensions (
+    scope text NOT NULL,
+    name text NOT NULL,
+    by text NOT NULL,
+    reason text NOT NULL,
+    at bigint NOT NULL,
+    begins_at bigint,
+    ends_at bigint
+);
+CREATE TABLE public.targets (
+    version integer NOT NULL,
+    text text NOT NULL,
+    by text NOT NULL,
+    at bigint NOT NULL
+);
+CREATE TABLE public.task_groupings (
+    run text NOT NULL,
+    revision text NOT NULL,
+    "grouping" text NOT NULL
+);
+CREATE TABLE public.upload_chunks (
+    project text NOT NULL,
+    digest text NOT NULL,
+    start bigint NOT NULL,
+    checksum bigint NOT NULL,
+    content bytea NOT NULL
+);
+CREATE TABLE public.uploads (
+    project text DEFAULT 'default'::text NOT NULL,
+    digest text NOT NULL,
+    key text NOT NULL,
+    size_bytes bigint NOT NULL,
+    used_at bigint NOT NULL,
+    received_bytes bigint NOT NULL,
+    is_verified boolean NOT NULL,
+    is_manifest boolean NOT NULL
+);
+CREATE TABLE public.usage (
+    run text NOT NULL,
+    n integer NOT NULL,
+    attempt integer NOT NULL,
+    usage text,
+    progress text
+);
+CREATE TABLE public.users (
+    name text NOT NULL,
+    created_at bigint NOT NULL,
+    is_admin boolean NOT NULL,
+    is_service_account boolean NOT NULL,
+    can_impersonate boolean NOT NULL,
+    is_disabled boolean NOT NULL,
+    oidc_issuer text,
+    oidc_subject text,
+    oidc_groups text NOT NULL,
+    groups_expire_at bigint,
+    default_project text
+);
+CREATE TABLE public.versions (
+    "offset" bigint NOT NULL,
+    topic text NOT NULL,
+    partition text NOT NULL,
+    version bigint NOT NULL,
+    state text NOT NULL,
+    checks text NOT NULL,
+    reached bigint NOT NULL,
+    digest text NOT NULL,
+    uri text NOT NULL,
+    by text NOT NULL,
+    at bigint NOT NULL,
+    key text,
+    run text,
+    root text,
+    task text,
+    attempt bigint,
+    reason text NOT NULL
+);
+CREATE TABLE public.waits (
+    name text NOT NULL,
+    run text NOT NULL,
+    n bigint NOT NULL,
+    root text NOT NULL,
+    project text DEFAULT 'default'::text NOT NULL,
+    ticket text NOT NULL,
+    conditions text NOT NULL,
+    at bigint NOT NULL,
+    due_at bigint,
+    progress text NOT NULL,
+    interests text NOT NULL,
+    message text NOT NULL,
+    is_open boolean NOT NULL,
+    is_stuck boolean NOT NULL,
+    owner text NOT NULL,
+    leader text,
+    followers text NOT NULL
+);
+CREATE TABLE public.wakeups (
+    id bigint NOT NULL,
+    shard smallint NOT NULL,
+    run text NOT NULL,
+    n bigint NOT NULL,
+    ticket text NOT NULL,
+    reason text NOT NULL,
+    message text NOT NULL,
+    value text NOT NULL,
+    followers text NOT NULL
+);
+CREATE SEQUENCE public.wakeups_id_seq
+    START WITH 1
+    INCREMENT BY 1
+    NO MINVALUE
+    NO MAXVALUE
+    CACHE 1;
+ALTER SEQUENCE public.wakeups_id_seq OWNED BY public.wakeups.id;
+CREATE TABLE public.worker_crashes (
+    run text NOT NULL,
+    n integer NOT NULL,
+    attempt integer NOT NULL,
+    shard smallint NOT NULL,
+    worker text NOT NULL,
+    instance_id text NOT NULL
+);
+CREATE TABLE public.workers (
+    name text NOT NULL,
+    instance_id text NOT NULL,
+    kind text NOT NULL,
+    apps text NOT NULL,
+    site text NOT NULL,
+    host text NOT NULL,
+    member text,
+    state text NOT NULL,
+    target_error text NOT NULL,
+    slots integer NOT NULL,
+    free integer NOT NULL,
+    withheld integer NOT NULL,
+    slot_limit integer,
+    attempts integer NOT NULL,
+    load double precision NOT NULL,
+    speed double precision NOT NULL,
+    disk_free_mib bigint,
+    detached_jobs boolean NOT NULL,
+    attributes text,
+    dedicated text NOT NULL,
+    standby_hosts text NOT NULL,
+    cached text NOT NULL,
+    last_heartbeat_at bigint NOT NULL,
+    site_dir_id text NOT NULL
+);
+CREATE TABLE public.workflow_states (
+    project text DEFAULT 'default'::text NOT NULL,
+    workflow text NOT NULL,
+    holder text NOT NULL,
+    value text NOT NULL
+);
+CREATE TABLE public.workflows (
+    digest text NOT NULL,
+    definition text NOT NULL,
+    package text,
+    plan text,
+    is_selection boolean NOT NULL
+);
+ALTER TABLE ONLY public.alerts ALTER COLUMN id SET DEFAULT nextval('public.alerts_id_seq'::regclass);
+ALTER TABLE ONLY public.audit_entries ALTER COLUMN id SET DEFAULT nextval('public.audit_entries_id_seq'::regclass);
+ALTER TABLE ONLY public.audit_events ALTER COLUMN id SET DEFAULT nextval('public.audit_events_id_seq'::regclass);
+ALTER TABLE ONLY public.dead_letters ALTER COLUMN id SET DEFAULT nextval('public.dead_letters_id_seq'::regclass);
+ALTER TABLE ONLY public.inbox_items ALTER COLUMN id SET DEFAULT nextval('public.inbox_items_id_seq'::regclass);
+ALTER TABLE ONLY public.notifications ALTER COLUMN id SET DEFAULT nextval('public.notifications_id_seq'::regclass);
+ALTER TABLE ONLY public.run_commands ALTER COLUMN id SET DEFAULT nextval('public.run_commands_id_seq'::regclass);
+ALTER TABLE ONLY public.schedule_refreshes ALTER COLUMN id SET DEFAULT nextval('public.schedule_refreshes_id_seq'::regclass);
+ALTER TABLE ONLY public.stale_reports ALTER COLUMN id SET DEFAULT nextval('public.stale_reports_id_seq'::regclass);
+ALTER TABLE ONLY public.wakeups ALTER COLUMN id SET DEFAULT nextval('public.wakeups_id_seq'::regclass);
+INSERT INTO public.attempts VALUES ('f8xrbcvhr49azb00', 0, 1, 'retry', 'job-laptop', 1767614485910798, 1767614485997271, 1767614486276900, 'exit', 'the command ended with exit code 1', 1, false, 1767614485910798, NULL, NULL, NULL);
+INSERT INTO public.audit_events VALUES (1767614466559840, 'local', '', '', '', 'POST', '/api/v1/login-codes', 201, '{}', 1, 1);
+INSERT INTO public.audit_events VALUES (1767614468827699, 'local', '', '', 'default', 'POST', '/api/v1/deployments', 200, '{"dry_run":["true"],"workflow":["nightly"]}', 1, 2);
+INSERT INTO public.audit_events VALUES (1767614468961339, 'local', '', '', 'default', 'POST', '/api/v1/deployments', 200, '{"workflow":["nightly"]}', 1, 3);
+INSERT INTO public.audit_events VALUES (1767614470890225, 'local', '', '', 'default', 'POST', '/api/v1/runs', 202, '{"owner":["root"],"runs":["5vagrcvhr45mmx00"]}', 1, 4);
+INSERT INTO public.audit_events VALUES (1767614476110304, 'local', '', '', 'default', 'PUT', '/api/v1/uploads/manifests/6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82', 200, '{}', 1, 5);
+INSERT INTO public.audit_events VALUES (1767614476229882, 'local', '', '', 'default', 'POST', '/api/v1/runs', 202, '{"owner":["root"],"runs":["rk79ncvhr46z8d00"]}', 1, 6);
+INSERT INTO public.audit_events VALUES (1767614483290358, 'local', '', '', 'default', 'POST', '/api/v1/runs', 202, '{"owner":["root"],"runs":["es9r8cvhr48pca00"]}', 1, 7);
+INSERT INTO public.audit_events VALUES (1767614485903878, 'local', '', '', 'default', 'POST', '/api/v1/runs', 202, '{"owner":["root"],"runs":["f8xrbcvhr49azb00"]}', 1, 8);
+INSERT INTO public.cache_stats VALUES ('default', 2, 0, 0, 2, 0, 0);
+INSERT INTO public.deployed VALUES ('default/nightly', 1, 'aeecf5619259c206f3d5689df1e080c72d971748df78c31d982b21c268befb1a', '{"schedule":{"cron":"0 3 * * *","until":"2026-01-07","misfire":"all"}}', 1767614468850066, 'root', 'root', 1767614468850066);
+INSERT INTO public.history VALUES ('rk79ncvhr46z8d00', 0, '{"calls":[["square[0]","eaeb0f0edcc4aecbb11b240c-1","square(n=2)",1],["square[1]","a1a22b62592fb01d6a2b296a-1","square(n=3)",2]]}');
+INSERT INTO public.history VALUES ('rk79ncvhr46z8d00', 1, '{"name":"square[1]","state":"succeeded","output":9,"manifest":""}');
+INSERT INTO public.history VALUES ('rk79ncvhr46z8d00', 2, '{"name":"square[0]","state":"succeeded","output":4,"manifest":""}');
+INSERT INTO public.history VALUES ('rk79ncvhr46z8d00', 3, '{"calls":[["approve","1d7872483c4943cafd540e36-1","approve()",3]]}');
+INSERT INTO public.installation VALUES (1, 1, NULL, '68bc7addbacd3cffabc8d86839596b97831b8c3165a6ef4617bb3e14ccbda325');
+INSERT INTO public.items VALUES ('5vagrcvhr45mmx00', 0, 0, '[["a",{"name":"a"},[],["counts/a.txt"],"",{},false],["b",{"name":"b"},[],["counts/b.txt"],"",{},false]]');
+INSERT INTO public.journal VALUES (1, 0);
+INSERT INTO public.login_codes VALUES ('61ca46150859fa8347919d03f939d221ad7b635fb0950dc277e3318a8bbf3b3d', 1767700866534566, 'local', NULL);
+INSERT INTO public.maps VALUES ('5vagrcvhr45mmx00', 0, 0, 5, 2, 2, 2, 0, false);
+INSERT INTO public.needs VALUES ('5vagrcvhr45mmx00', 0, 1, NULL, NULL);
+INSERT INTO public.needs VALUES ('5vagrcvhr45mmx00', 1, 2, NULL, NULL);
+INSERT INTO public.needs VALUES ('rk79ncvhr46z8d00', 2, 3, NULL, NULL);
+INSERT INTO public.resource_suggestions VALUES ('default', 'words', 'count', 1767571200000000, 268435456, 60);
+INSERT INTO public.resource_suggestions VALUES ('default', 'squares', 'square', 1767571200000000, 268435456, 60);
+INSERT INTO public.results VALUES ('9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960', 'default', 'words', 'count[b]', '5vagrcvhr45mmx00', 6, '5vagrcvhr45mmx00', 'r9gkcjj5xrhaff39', 1767614473270200, '{"exit_code":0}', NULL, false, 1, 'ba944cb17412a141b01e014a51f50654', 1767614473270200, '{"command":"dffac05d09ff183b263538acc5059762","declared outputs":"e4bfad7d35f4b4ab7e38797e7f4571d2","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/b.txt":"6da2ec43"}', '5vagrcvhr45mmx00', '["b9cab61d58fe85891b33c9f41b4c97d3d47e177c9fbb8505884ad594288066d4","ebb3c7548fe2013bdbcdbc5aae860c3b","d9ed21524327944eed4e8d1ced3e7d5c3b274d7d498d2b340b1146d8b630b724","8efd69e42ab57120c509221a9e5e7c62"]');
+INSERT INTO public.results VALUES ('86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c', 'default', 'words', 'count[a]', '5vagrcvhr45mmx00', 5, '5vagrcvhr45mmx00', 'jj8h3bxnspmsjma5', 1767614473270200, '{"exit_code":0}', NULL, false, 1, '4ead6013af580eab797e71f89a0e6535', 1767614473270200, '{"command":"1700f8aa11fb792fe7db2257d198315f","declared outputs":"1343b17252287d3953e59a5aebd5d384","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/a.txt":"e0ab2ca1"}', '5vagrcvhr45mmx00', '["f19e3974709d590f3940b1267526d6c6aac2c2e9800fc00b3f8a5614853aa33e","f0c5b946edb2ea595fd58755ee391dc2","c8525021aea9e3acedc0a1d53e9a61a373748b0572e37d3b9679164325c94626","8eb25e2e6939e0b6eb18e7e590d8b228"]');
+INSERT INTO public.run_times VALUES ('words', 'count', 0.36755999999702904, 1767614474561173);
+INSERT INTO public.run_times VALUES ('squares', 'square', 1.1860000000015134, 1767614484588239);
+INSERT INTO public.runs VALUES ('5vagrcvhr45mmx00', 0, 'root', '14716aa776809d8412a9', 'words', '8c299d38abb0c69bd8c3fb0ac0cb84dda1f6e9a259883b26398502ca4bf163ce', '{}', NULL, NULL, 'running', 1767614470739815, 7, 2, 0, 0, 'local', 'ad68', NULL, 'default', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, false, false, false, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, true, 1, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 'e42d0f6d6348b9795f87cc8ee3a845cd', NULL);
+INSERT INTO public.runs VALUES ('rk79ncvhr46z8d00', 0, 'root', 'a8e5ad167a20a1ace339', 'squares', 'd747da468430feb0a3a1cb388ed92906c11d201caa0a0becaa3180dbd6c58999', '{}', NULL, NULL, 'running', 1767614476193077, 4, 2, 0, 0, 'local', 'ad68', NULL, 'default', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, false, false, false, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 1, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 'd77eb51da3eb644ccf1de6b1ecc5bfd9', NULL);
+INSERT INTO public.runs VALUES ('es9r8cvhr48pca00', 0, 'root', 'ae1ddf4b5cdc7a43195f', 'approval', '12399f9b45881ffd5cccec2e54ed2cd2eb5b48b8e75700b46d5173092567e44c', '{}', NULL, NULL, 'running', 1767614483249230, 1, 1, 0, 0, NULL, NULL, NULL, 'default', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, false, false, false, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 'fc84a6afc0e176d0d360d9ebaa8a578b', NULL);
+INSERT INTO public.runs VALUES ('f8xrbcvhr49azb00', 0, 'root', '7a0302664d8edd9b2445', 'retry', '1f980d0901868e38e891a211494be2083c4e0bcb428ba0648b19ff4ac08fd02e', '{}', NULL, NULL, 'running', 1767614485885590, 1, 1, 0, 0, 'local', 'ad68', NULL, 'default', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, false, false, false, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, '92d89b384bbcb8131fc5b7ae48ff18ad', NULL);
+INSERT INTO public.schedules VALUES ('default/nightly', 0, 1767614468850066, 1767668400000000, 1767668400000000, 0, NULL, false, NULL, '', 1);
+INSERT INTO public.schema_version VALUES (1, '0.2.0');
+INSERT INTO public.shards VALUES (0, NULL, 1, 14, 1767614486325952);
+INSERT INTO public.targets VALUES (0, '{"allow_any_options":true,"local_capacity":{"cpus":2,"memory":25272778752}}', 'default', 1767614464010077);
+INSERT INTO public.tasks VALUES ('5vagrcvhr45mmx00', 2, 0, 'warrener.publish', 'stage', 'stage', 'words', '{"directory":"@PROJECT@","directory_inode":@INODE@,"publish":{"files":["total.txt"]}}', false, '{"join":"none_failed"}', '[]', 0, 1, 253370764800000000, 0, 'waiting', 1, 9, -1, NULL, NULL, NULL, 0, 0, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 'default', NULL, NULL, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 1, 'root');
+INSERT INTO public.tasks VALUES ('5vagrcvhr45mmx00', 3, 0, 'count[]', 'stage', 'stage', 'words', '{"source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt","task_queue":"job"},"max_items":100000,"item_count":2,"item_bytes":8192,"is_complete":true}', false, '{"allow_failure":true,"repeats":true}', '[]', 4, 1, 253370764800000000, 0, 'succeeded', 0, 5, -3, 1767614471027027, 1767614471027027, NULL, 1, 0, 0, 'stage-laptop', 'cvhr446mahqd5nw7', 1767614471027027, 1767614471134361, 1767614471350972, NULL, NULL, NULL, 'null', 'default', NULL, NULL, NULL, 0, 0, NULL, NULL, NULL, '["","","","9077166d8e2c616653734f856bf25f85"]', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 5, 'root');
+INSERT INTO public.tasks VALUES ('5vagrcvhr45mmx00', 7, 0, 'count[a][inputs][]', 'job', 'job?slocal~ad68', 'words', '{"files_request":{}}', false, '{"expected_duration_s":0.1,"allow_failure":true}', '[]', 4, 1, 253370764800000000, 0, 'succeeded', 0, 5, -3, 1767614471389720, 1767614471389720, NULL, 1, 0, 0, 'job-laptop', 'cvhr44928kn24w7z', 1767614471389720, 1767614471547958, 1767614471799509, NULL, NULL, 0, 'null', 'default', NULL, NULL, NULL, 5, 2048, NULL, '{"waiters":[5,6]}', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 8, 'root');
+INSERT INTO public.tasks VALUES ('5vagrcvhr45mmx00', 0, 0, 'count', 'job', 'job', 'words', '{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"item_data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"for_each":{"as":"name","source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt"},"outputs":["counts/{{ name }}.txt"],"keys":["name"]}}', true, '{"uses_events":true}', '[]', 4, 1, 253370764800000000, 1, 'succeeded', 0, 5, -3, NULL, NULL, NULL, 0, 0, 0, NULL, NULL, NULL, NULL, 1767614472920633, NULL, NULL, NULL, NULL, 'default', NULL, NULL, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 11, 'root');
+INSERT INTO public.tasks VALUES ('5vagrcvhr45mmx00', 1, 0, 'total', 'job', 'job?slocal~ad68', 'words', '{"argv":["bash","-e","-u","-o","pipefail","-c","LC_COLLATE=C; [ \"$WARRENER_ATTEMPT\" -gt 1 ] || while [ -d \"$PWD\" ]; do sleep 1; done\nawk ''{n += $1} END {print n}'' ''counts/''*''.txt'' > ''total.txt''\n"],"directory":"@PROJECT@","directory_inode":@INODE@,"inputs":["counts/*.txt"],"produced":["counts/*.txt"],"companion_outputs":["counts/*.txt"],"outputs":["total.txt"]}', false, '{}', '[]', 4, 1, 253370764800000000, 1, 'running', 0, 5, -2, 1767614472920633, 1767614471389720, 1767614508203825, 1, 0, 0, 'job-laptop', 'cvhr44928kn24w7z', 1767614472920633, 1767614473203825, NULL, NULL, NULL, NULL, NULL, 'default', NULL, NULL, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 12, 'root');
+INSERT INTO public.tasks VALUES ('5vagrcvhr45mmx00', 6, 0, 'count[b]', 'job', 'job?slocal~ad68', 'words', '{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"item":{"name":"b"}}', true, '{"allow_failure":true,"uses_events":true}', '[]', 4, 1, 253370764800000000, 0, 'succeeded', 0, 5, -3, 1767614472061262, 1767614471389720, NULL, 1, 0, 0, 'job-laptop', 'cvhr44928kn24w7z', 1767614472061262, 1767614472104368, 1767614472920633, NULL, NULL, 0, '{"exit_code":0}', 'default', NULL, NULL, NULL, 0, 0, NULL, '{"input_digest":"8efd69e42ab57120c509221a9e5e7c62","input_parts":{"the program wc":"55fcb9c5","texts/b.txt":"6da2ec43"},"cache_key":"9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960","first_lookup_at":"2026-01-05T12:01:11.799509+00:00","leader_ticket":"r9gkcjj5xrhaff39"}', NULL, '["b9cab61d58fe85891b33c9f41b4c97d3d47e177c9fbb8505884ad594288066d4","ebb3c7548fe2013bdbcdbc5aae860c3b","d9ed21524327944eed4e8d1ced3e7d5c3b274d7d498d2b340b1146d8b630b724","8efd69e42ab57120c509221a9e5e7c62"]', 'no earlier result', NULL, NULL, NULL, NULL, NULL, NULL, NULL, 11, 'root');
+INSERT INTO public.tasks VALUES ('5vagrcvhr45mmx00', 5, 0, 'count[a]', 'job', 'job?slocal~ad68', 'words', '{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"item":{"name":"a"}}', true, '{"allow_failure":true,"uses_events":true}', '[]', 4, 1, 253370764800000000, 0, 'succeeded', 0, 5, -3, 1767614472061262, 1767614471389720, NULL, 1, 0, 0, 'job-laptop', 'cvhr44928kn24w7z', 1767614472061262, 1767614472104368, 1767614472920633, NULL, NULL, 0, '{"exit_code":0}', 'default', NULL, NULL, NULL, 0, 0, NULL, '{"input_digest":"8eb25e2e6939e0b6eb18e7e590d8b228","input_parts":{"the program wc":"55fcb9c5","texts/a.txt":"e0ab2ca1"},"cache_key":"86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c","first_lookup_at":"2026-01-05T12:01:11.799509+00:00","leader_ticket":"jj8h3bxnspmsjma5"}', NULL, '["f19e3974709d590f3940b1267526d6c6aac2c2e9800fc00b3f8a5614853aa33e","f0c5b946edb2ea595fd58755ee391dc2","c8525021aea9e3acedc0a1d53e9a61a373748b0572e37d3b9679164325c94626","8eb25e2e6939e0b6eb18e7e590d8b228"]', 'no earlier result', NULL, NULL, NULL, NULL, NULL, NULL, NULL, 11, 'root');
+INSERT INTO public.tasks VALUES ('rk79ncvhr46z8d00', 2, 0, 'square[1]', 'job', 'job?slocal~ad68', 'squares', '{"argv":["squares:square"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","function":"squares:square","fingerprint":"9480037647cd9157dec1ea35f38ed32765c011918a625866bc0168c54000e2bc","gets_upstream":true,"python":"@PYTHON@","kwargs":{"n":{"$type":"result","value":3}}}', false, '{"allow_failure":true,"is_call":true,"group":"square"}', '["square"]', 4, 1, 253370764800000000, 0, 'succeeded', 0, 5, -1, 1767614478822054, 1767614476230494, NULL, 1, 0, 0, 'job-laptop', 'cvhr44928kn24w7z', 1767614478822054, 1767614478867161, 1767614480219536, NULL, NULL, 0, '9', 'default', NULL, NULL, NULL, NULL, 0, NULL, '{"call":{"signature":"a1a22b62592fb01d6a2b296a-1","may_reuse":true}}', NULL, '["","","","4f53cda18c2baa0c0354bb5f9a3ecbe5"]', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 18, 'root');
+INSERT INTO public.tasks VALUES ('rk79ncvhr46z8d00', 1, 0, 'square[0]', 'job', 'job?slocal~ad68', 'squares', '{"argv":["squares:square"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","function":"squares:square","fingerprint":"9480037647cd9157dec1ea35f38ed32765c011918a625866bc0168c54000e2bc","gets_upstream":true,"python":"@PYTHON@","kwargs":{"n":{"$type":"result","value":2}}}', false, '{"allow_failure":true,"is_call":true,"group":"square"}', '["square"]', 4, 1, 253370764800000000, 0, 'succeeded', 0, 5, -1, 1767614478822054, 1767614476230494, NULL, 1, 0, 0, 'job-laptop', 'cvhr44928kn24w7z', 1767614478822054, 1767614478867161, 1767614480233049, NULL, NULL, 0, '4', 'default', NULL, NULL, NULL, NULL, 0, NULL, '{"call":{"signature":"eaeb0f0edcc4aecbb11b240c-1","may_reuse":true}}', NULL, '["","","","4f53cda18c2baa0c0354bb5f9a3ecbe5"]', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 19, 'root');
+INSERT INTO public.tasks VALUES ('rk79ncvhr46z8d00', 0, 0, 'workflow', 'job', 'job?slocal~ad68', 'squares', '{"argv":["squares:squares"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","function":"squares:squares","is_driver":true,"python":"@PYTHON@","target":"local"}', false, '{"expected_duration_s":0.1,"retries":{"count":3,"delay":0.0,"on":["exit"]},"is_driver":true}', '[]', 4, 1, 253370764800000000, 0, 'deferred', 0, 5, -0.1, 1767614480233049, 1767614476230494, NULL, 2, 0, 0, 'job-laptop', 'cvhr44928kn24w7z', 1767614480233049, 1767614481269930, NULL, NULL, NULL, NULL, NULL, 'default', NULL, NULL, NULL, NULL, 4096, 'calls', '{"driver":{"length":4,"calls":3,"ends":2,"wake_at":3,"delivered":3,"replayed":3}}', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 21, 'root');
+INSERT INTO public.tasks VALUES ('rk79ncvhr46z8d00', 3, 0, 'approve', 'wait', 'wait', 'squares', '{"question":"Add them?"}', false, '{"allow_failure":true,"is_call":true,"approve":{}}', '[]', 4, 1, 253370764800000000, 0, 'deferred', 0, 5, -1, NULL, NULL, NULL, 0, 0, 0, NULL, NULL, NULL, NULL, NULL, NULL, 'Add them?', NULL, NULL, 'default', NULL, NULL, NULL, NULL, 0, 'approval', '{"call":{"signature":"1d7872483c4943cafd540e36-1"}}', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 23, 'root');
+INSERT INTO public.tasks VALUES ('es9r8cvhr48pca00', 0, 0, 'ship', 'job', 'job', 'approval', '{"argv":["bash","-e","-u","-o","pipefail","-c","echo shipped"],"directory":"@PROJECT@","directory_inode":@INODE@}', false, '{"approve":{}}', '[]', 4, 1, 253370764800000000, 0, 'deferred', 0, 5, -1, NULL, NULL, NULL, 0, 0, 0, NULL, NULL, NULL, NULL, NULL, NULL, 'it is waiting for approval: warrener tasks approve', NULL, NULL, 'default', NULL, NULL, NULL, NULL, 0, 'approval', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 25, 'root');
+INSERT INTO public.tasks VALUES ('f8xrbcvhr49azb00', 0, 0, 'flaky', 'job', 'job', 'retry', '{"argv":["bash","-e","-u","-o","pipefail","-c","test \"$WARRENER_ATTEMPT\" = 2"],"directory":"@PROJECT@","directory_inode":@INODE@}', false, '{"retries":{"count":1,"delay":3600.0}}', '[]', 4, 1, 253370764800000000, 0, 'waiting', 0, 5, -1, 1767614485910798, 1767614485910798, 1767618086276900, 1, 1, 0, NULL, NULL, NULL, NULL, NULL, 'exit', 'the command ended with exit code 1', 1, NULL, 'default', NULL, NULL, NULL, NULL, 0, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 28, 'root');
+INSERT INTO public.upload_chunks VALUES ('default', 'ef932ee0e12fcf3a468f6b2b7588767751798c26fbd63896be7ef32e11bfbc6e', 0, 3260758889, '\x7b2266696e6765727072696e7473223a207b22223a202262373130366161626163323039646332346130643566316665313566646264303130636265363333386566333133633334383263636637366237643830306161222c2022737175617265733a616464223a202232656234393333343461663636613339646337363063316465313830616539383764313231326164363265636538363138323465323533326366313032626638222c2022737175617265733a737175617265223a202239343830303337363437636439313537646563316561333566333865643332373635633031313931386136323538363662633031363863353430303065326263222c2022737175617265733a73717561726573223a202262373130366161626163323039646332346130643566316665313566646264303130636265363333386566333133633334383263636637366237643830306161227d2c2022736f667477617265223a207b7d7d');
+INSERT INTO public.upload_chunks VALUES ('default', '39a2276dc0acc731152326ca78ab44c4e3366dd0136df6eb02498d8018dfa834', 0, 3266602548, '\x7b22737175617265732e7079223a2022737175617265732e7079227d');
+INSERT INTO public.upload_chunks VALUES ('default', '31447a2d0e266cf4210f8a55a15ee3ce595522ad7487112de64d4299343b9c39', 0, 1757674450, '\x66726f6d2077617272656e657220696d706f727420617070726f76652c207461736b2c20776f726b666c6f770a0a0a407461736b0a64656620737175617265286e3a20696e7429202d3e20696e743a0a2020202072657475726e206e202a206e0a0a0a407461736b0a64656620616464286e756d626572733a206c6973745b696e745d29202d3e20696e743a0a2020202072657475726e2073756d286e756d62657273290a0a0a40776f726b666c6f770a64656620737175617265732829202d3e20696e743a0a202020206e756d62657273203d207371756172652e6d6170285b322c20335d290a2020202072657475726e20616464286e756d626572732920696620617070726f76652822416464207468656d3f222920656c736520300a');
+INSERT INTO public.upload_chunks VALUES ('default', '6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82', 0, 3374369368, '\x5b5b222e77617272656e65722f66756e6374696f6e732f2e636174616c6f672e6a736f6e222c2266696c65222c3432302c3934363638343830303030303030303030302c3336322c2265663933326565306531326663663361343638663662326237353838373637373531373938633236666264363338393662653765663332653131626662633665222c22222c22222c22222c2d312c66616c73652c22225d2c5b222e77617272656e65722f66756e6374696f6e732f2e6f726967696e732e6a736f6e222c2266696c65222c3432302c3934363638343830303030303030303030302c32382c2233396132323736646330616363373331313532333236636137386162343463346533333636646430313336646636656230323439386438303138646661383334222c22222c22222c22222c2d312c66616c73652c22225d2c5b222e77617272656e65722f66756e6374696f6e732f737175617265732e7079222c2266696c65222c3432302c3934363638343830303030303030303030302c3238372c2233313434376132643065323636636634323130663861353561313565653363653539353532326164373438373131326465363464343239393334336239633339222c22222c22222c22222c2d312c66616c73652c22225d5d');
+INSERT INTO public.uploads VALUES ('default', 'ef932ee0e12fcf3a468f6b2b7588767751798c26fbd63896be7ef32e11bfbc6e', 'm1t9f79zdfh5ahdf', 362, 1767571200000000, 362, true, false);
+INSERT INTO public.uploads VALUES ('default', '39a2276dc0acc731152326ca78ab44c4e3366dd0136df6eb02498d8018dfa834', 'xsy52n8444r7p96e', 28, 1767571200000000, 28, true, false);
+INSERT INTO public.uploads VALUES ('default', '31447a2d0e266cf4210f8a55a15ee3ce595522ad7487112de64d4299343b9c39', 'mddd5y427c5zaeza', 287, 1767571200000000, 287, true, false);
+INSERT INTO public.uploads VALUES ('default', '6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82', 'h229w26jh1yew47y', 477, 1767571200000000, 477, true, true);
+INSERT INTO public.usage VALUES ('5vagrcvhr45mmx00', 6, 1, '{"memory_bytes":8175616,"cpu_s":0.008,"run_s":0.02,"read_bytes":0,"written_bytes":4096}', NULL);
+INSERT INTO public.usage VALUES ('5vagrcvhr45mmx00', 5, 1, '{"memory_bytes":8175616,"cpu_s":0.008,"run_s":0.017,"read_bytes":0,"written_bytes":4096}', NULL);
+INSERT INTO public.usage VALUES ('rk79ncvhr46z8d00', 2, 1, '{"memory_bytes":14663680,"cpu_s":0.01,"run_s":0.03,"read_bytes":0,"written_bytes":4096}', NULL);
+INSERT INTO public.usage VALUES ('rk79ncvhr46z8d00', 1, 1, '{"memory_bytes":14675968,"cpu_s":0.014,"run_s":0.039,"read_bytes":0,"written_bytes":4096}', NULL);
+INSERT INTO public.usage VALUES ('f8xrbcvhr49azb00', 0, 1, '{"memory_bytes":8171520,"cpu_s":0.006,"run_s":0.028,"read_bytes":98304,"written_bytes":0}', NULL);
+INSERT INTO public.waits VALUES ('5vagrcvhr45mmx00/5/cache', '5vagrcvhr45mmx00', 5, '5vagrcvhr45mmx00', 'default', 'jj8h3bxnspmsjma5', '[{"type":"cache","key":"86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c","task_id":"4ead6013af580eab797e71f89a0e6535","parts":{"command":"1700f8aa11fb792fe7db2257d198315f","declared outputs":"1343b17252287d3953e59a5aebd5d384","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/a.txt":"e0ab2ca1"},"force":false,"workflow":"words","task":"count[a]","queue_digest":"ce842ef364a193cb9e0644e76dcdda81","handovers":0}]', 1767614471799509, NULL, '[{"counted":"executed"}]', '[]', 'cache miss (no earlier result); the key is 86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c', false, false, 'root', NULL, '');
+INSERT INTO public.waits VALUES ('5vagrcvhr45mmx00/6/cache', '5vagrcvhr45mmx00', 6, '5vagrcvhr45mmx00', 'default', 'r9gkcjj5xrhaff39', '[{"type":"cache","key":"9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960","task_id":"ba944cb17412a141b01e014a51f50654","parts":{"command":"dffac05d09ff183b263538acc5059762","declared outputs":"e4bfad7d35f4b4ab7e38797e7f4571d2","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/b.txt":"6da2ec43"},"force":false,"workflow":"words","task":"count[b]","queue_digest":"ce842ef364a193cb9e0644e76dcdda81","handovers":0}]', 1767614471799509, NULL, '[{"counted":"executed"}]', '[]', 'cache miss (no earlier result); the key is 9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960', false, false, 'root', NULL, '');
+INSERT INTO public.workers VALUES ('env-laptop', 'cvhr445ds5xas0zf', 'env', '[]', 'local', 'laptop', NULL, 'leaving', '', 4, 4, 0, NULL, 0, 2.010009765625, 1, 53457, false, '{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":[],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.2.0","build":""}', '[]', '[]', '{}', 1767614486576492, '019b8e0845adc73fad68');
+INSERT INTO public.workers VALUES ('stage-laptop', 'cvhr446mahqd5nw7', 'stage', '[]', 'local', 'laptop', NULL, 'leaving', '', 4, 4, 0, NULL, 0, 2.010009765625, 1, 53457, false, '{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":[],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.2.0","build":""}', '[]', '[]', '{}', 1767614486576492, '019b8e0845adc73fad68');
+INSERT INTO public.workers VALUES ('job-laptop', 'cvhr44928kn24w7z', 'job', '[]', 'local', 'laptop', NULL, 'leaving', '', 4, 4, 0, NULL, 1, 2.010009765625, 1, 53457, false, '{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":["local"],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.2.0","build":""}', '[]', '[]', '{}', 1767614486599931, '019b8e0845adc73fad68');
+INSERT INTO public.workflows VALUES ('aeecf5619259c206f3d5689df1e080c72d971748df78c31d982b21c268befb1a', '{"workflow":"nightly","schedule":{"cron":"0 3 * * *","until":"2026-01-07","misfire":"all"},"tasks":{"report":{"inputs":"texts/a.txt","shell":"grep two {{ inputs }}"}},"directory":"@PROJECT@","directory_inode":@INODE@,"source_paths":["texts/a.txt"]}', NULL, '922c2c8429cd59ca788c24c5bc52372b712d903392301427f4ad3df4f89cecd8 [{"name":"nightly","version":"","digest":"aeecf5619259c206f3d5689df1e080c72d971748df78c31d982b21c268befb1a","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":[],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"inputs\":[\"texts/a.txt\"],\"shell\":\"grep two {{ inputs }}\",\"file_layout\":{\"inputs\":0},\"needs_directory\":true,\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"references":{"names":["inputs"]}}],"policies":["{}"],"rows":[{"name":"report"}]}},{}]', false);
+INSERT INTO public.workflows VALUES ('8c299d38abb0c69bd8c3fb0ac0cb84dda1f6e9a259883b26398502ca4bf163ce', '{"workflow":"words","publish":["total.txt"],"tasks":{"count":{"for_each":"texts/{name}.txt","inputs":"texts/{{ name }}.txt","outputs":"counts/{{ name }}.txt","shell":"wc -w < {{ inputs }} > {{ outputs }}"},"total":{"inputs":"counts/*.txt","outputs":"total.txt","shell":"[ \"$WARRENER_ATTEMPT\" -gt 1 ] || while [ -d \"$PWD\" ]; do sleep 1; done\nawk ''{n += $1} END {print n}'' {{ inputs }} > {{ outputs }}\n"}},"directory":"@PROJECT@","directory_inode":@INODE@,"source_paths":["texts/*.txt"]}', NULL, '1d5c6a0c5a9f77d01c9c1861b9a0c91ea89c4e6ece2dc28482f72c8bbdcdf075 [{"name":"words","version":"","digest":"8c299d38abb0c69bd8c3fb0ac0cb84dda1f6e9a259883b26398502ca4bf163ce","finally_count":null,"on_failure":null,"groups":{},"total_task_count":3,"classes":[],"unbounded_groups":[],"_uncached_tasks":["total"],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"inputs\":[\"texts/{{ name }}.txt\"],\"outputs\":[\"counts/{{ name }}.txt\"],\"shell\":\"wc -w < {{ inputs }} > {{ outputs }}\",\"file_layout\":{\"inputs\":0,\"outputs\":0},\"needs_directory\":true,\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"results_dir\":\"results\"}","is_unresolved":true,"priority":4,"slots":1,"references":{"names":["inputs","name","outputs"]},"for_each":[{"as":"name","source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt"},"outputs":["counts/{{ name }}.txt"],"keys":["name"]},{},false],"data":{"item_data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}}}},{"kind":"job","task_queue":"job","spec":"{\"inputs\":[\"counts/*.txt\"],\"outputs\":[\"total.txt\"],\"shell\":\"[ \\\"$WARRENER_ATTEMPT\\\" -gt 1 ] || while [ -d \\\"$PWD\\\" ]; do sleep 1; done\\nawk ''{n += $1} END {print n}'' {{ inputs }} > {{ outputs }}\\n\",\"file_layout\":{\"inputs\":0,\"outputs\":0},\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"results_dir\":\"results\",\"produced\":[\"counts/*.txt\"],\"companion_outputs\":[\"counts/*.txt\"]}","priority":4,"slots":1,"references":{"names":["inputs","outputs"]}},{"kind":"stage","task_queue":"stage","spec":"{\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"publish\":{\"files\":[\"total.txt\"]}}","slots":1,"is_constant":true}],"policies":["{\"uses_events\":true}","{}","{\"join\":\"none_failed\"}"],"rows":[{"name":"count"},{"name":"total","shared":1,"policy":1,"needs":[0],"uncached_reason":"it uses WARRENER_ATTEMPT","file_needs":[0],"inferred_needs":[0]},{"name":"warrener.publish","shared":2,"policy":2,"needs":[1],"file_needs":[1],"inferred_needs":[1]}]}},{}]', false);
+INSERT INTO public.workflows VALUES ('d747da468430feb0a3a1cb388ed92906c11d201caa0a0becaa3180dbd6c58999', '{"workflow":"squares","code":{"digest":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","python":"@PYTHON@"},"tasks":{"workflow":{"is_driver":true,"target":"local","cache":false,"expected_duration":0.1,"retries":{"count":3,"delay":0,"on":["exit"]},"function":"squares:squares","kwargs":{}}},"directory":"@PROJECT@","directory_inode":@INODE@}', '6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82', '1994cf13edbd958bd5174131e697cc8a4ab36393e5290faeaffbbf4b79c3c6d3 [{"name":"squares","version":"","digest":"d747da468430feb0a3a1cb388ed92906c11d201caa0a0becaa3180dbd6c58999","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":["workflow"],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"argv\":[\"squares:squares\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"code\":\"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82\",\"function\":\"squares:squares\",\"is_driver\":true,\"python\":\"@PYTHON@\",\"target\":\"local\"}","priority":4,"slots":1,"explicit_fields":["retries"],"is_constant":true}],"policies":["{\"expected_duration_s\":0.1,\"retries\":{\"count\":3,\"delay\":0.0,\"on\":[\"exit\"]},\"is_driver\":true}"],"rows":[{"name":"workflow","uncached_reason":"it has cache: false"}]}},{}]', false);
+INSERT INTO public.workflows VALUES ('12399f9b45881ffd5cccec2e54ed2cd2eb5b48b8e75700b46d5173092567e44c', '{"workflow":"approval","tasks":{"ship":{"approve":{},"shell":"echo shipped"}},"directory":"@PROJECT@","directory_inode":@INODE@}', NULL, 'b4894ad22a21e2d6944d40ad8a98036f5a8aa33509a7fa3743ae191248b256af [{"name":"approval","version":"","digest":"12399f9b45881ffd5cccec2e54ed2cd2eb5b48b8e75700b46d5173092567e44c","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":[],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"argv\":[\"bash\",\"-e\",\"-u\",\"-o\",\"pipefail\",\"-c\",\"echo shipped\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"is_constant":true}],"policies":["{\"approve\":{}}"],"rows":[{"name":"ship"}]}},{}]', false);
+INSERT INTO public.workflows VALUES ('1f980d0901868e38e891a211494be2083c4e0bcb428ba0648b19ff4ac08fd02e', '{"workflow":"retry","tasks":{"flaky":{"retries":{"count":1,"delay":"1h"},"shell":"test \"$WARRENER_ATTEMPT\" = 2"}},"directory":"@PROJECT@","directory_inode":@INODE@}', NULL, 'aece647ff618f8196e1d2aead4ed253222149e9d4f9b8872cea84f08377778ce [{"name":"retry","version":"","digest":"1f980d0901868e38e891a211494be2083c4e0bcb428ba0648b19ff4ac08fd02e","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":[],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"argv\":[\"bash\",\"-e\",\"-u\",\"-o\",\"pipefail\",\"-c\",\"test \\\"$WARRENER_ATTEMPT\\\" = 2\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"explicit_fields":["retries"],"is_constant":true}],"policies":["{\"retries\":{\"count\":1,\"delay\":3600.0}}"],"rows":[{"name":"flaky"}]}},{}]', false);
+SELECT pg_catalog.setval('public.alerts_id_seq', 5, true);
+SELECT pg_catalog.setval('public.audit_entries_id_seq', 1, false);
+SELECT pg_catalog.setval('public.audit_events_id_seq', 8, true);
+SELECT pg_catalog.setval('public.changes', 28, true);
+SELECT pg_catalog.setval('public.dead_letters_id_seq', 1, false);
+SELECT pg_catalog.setval('public.inbox_items_id_seq', 11, true);
+SELECT pg_catalog.setval('public.notifications_id_seq', 1, false);
+SELECT pg_catalog.setval('public.run_commands_id_seq', 1, false);
+SELECT pg_catalog.setval('public.schedule_refreshes_id_seq', 1, true);
+SELECT pg_catalog.setval('public.stale_reports_id_seq', 1, false);
+SELECT pg_catalog.setval('public.wakeups_id_seq', 2, true);
+ALTER TABLE ONLY public.alerts
+    ADD CONSTRAINT alerts_message UNIQUE (message_id);
+ALTER TABLE ONLY public.alerts
+    ADD CONSTRAINT alerts_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.api_tokens
+    ADD CONSTRAINT api_tokens_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.attempts
+    ADD CONSTRAINT attempts_pkey PRIMARY KEY (run, n, attempt);
+ALTER TABLE ONLY public.audit_entries
+    ADD CONSTRAINT audit_entries_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.audit_events
+    ADD CONSTRAINT audit_events_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.backfills
+    ADD CONSTRAINT backfills_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.buckets
+    ADD CONSTRAINT buckets_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.cache_stats
+    ADD CONSTRAINT cache_stats_pkey PRIMARY KEY (project);
+ALTER TABLE ONLY public.circuits
+    ADD CONSTRAINT circuits_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.compacted_occurrences
+    ADD CONSTRAINT compacted_occurrences_pkey PRIMARY KEY (schedule, day);
+ALTER TABLE ONLY public.configuration
+    ADD CONSTRAINT configuration_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.configuration
+    ADD CONSTRAINT configuration_version UNIQUE (version);
+ALTER TABLE ONLY public.consumers
+    ADD CONSTRAINT consumers_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.datasets
+    ADD CONSTRAINT datasets_pkey PRIMARY KEY (topic);
+ALTER TABLE ONLY public.dead_letters
+    ADD CONSTRAINT dead_letters_message UNIQUE (message_id);
+ALTER TABLE ONLY public.dead_letters
+    ADD CONSTRAINT dead_letters_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.deliveries
+    ADD CONSTRAINT deliveries_pkey PRIMARY KEY (consumer, "offset");
+ALTER TABLE ONLY public.deployed
+    ADD CONSTRAINT deployed_pkey PRIMARY KEY (schedule, version);
+ALTER TABLE ONLY public.email_addresses
+    ADD CONSTRAINT email_addresses_pkey PRIMARY KEY (owner);
+ALTER TABLE ONLY public.entries
+    ADD CONSTRAINT entries_pkey PRIMARY KEY ("offset");
+ALTER TABLE ONLY public.history
+    ADD CONSTRAINT history_pkey PRIMARY KEY (run, "position");
+ALTER TABLE ONLY public.inbox_items
+    ADD CONSTRAINT inbox_items_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.inbox
+    ADD CONSTRAINT inbox_pkey PRIMARY KEY (message_id);
+ALTER TABLE ONLY public.installation
+    ADD CONSTRAINT installation_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.interests
+    ADD CONSTRAINT interests_pkey PRIMARY KEY (topic, key, wait);
+ALTER TABLE ONLY public.items
+    ADD CONSTRAINT items_pkey PRIMARY KEY (run, n, first);
+ALTER TABLE ONLY public.journal
+    ADD CONSTRAINT journal_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.limit_allocations
+    ADD CONSTRAINT limit_allocations_pkey PRIMARY KEY (name, scheduler);
+ALTER TABLE ONLY public.limits
+    ADD CONSTRAINT limits_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.links
+    ADD CONSTRAINT links_pkey PRIMARY KEY (name, role, topic);
+ALTER TABLE ONLY public.login_codes
+    ADD CONSTRAINT login_codes_pkey PRIMARY KEY (digest);
+ALTER TABLE ONLY public.logs
+    ADD CONSTRAINT logs_pkey PRIMARY KEY (run, n, attempt, stream, start);
+ALTER TABLE ONLY public.maps
+    ADD CONSTRAINT maps_pkey PRIMARY KEY (run, n);
+ALTER TABLE ONLY public.needs
+    ADD CONSTRAINT needs_pkey PRIMARY KEY (run, upstream, n);
+ALTER TABLE ONLY public.notifications
+    ADD CONSTRAINT notifications_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.notifications
+    ADD CONSTRAINT notifications_token UNIQUE (token);
+ALTER TABLE ONLY public.occurrences
+    ADD CONSTRAINT occurrences_pkey PRIMARY KEY (schedule, logical_time, origin, origin_type);
+ALTER TABLE ONLY public.outbox
+    ADD CONSTRAINT outbox_pkey PRIMARY KEY (message_id);
+ALTER TABLE ONLY public.pending_batches
+    ADD CONSTRAINT pending_batches_pkey PRIMARY KEY (consumer, key);
+ALTER TABLE ONLY public.pilots
+    ADD CONSTRAINT pilots_pkey PRIMARY KEY (run, worker, job_id);
+ALTER TABLE ONLY public.pools
+    ADD CONSTRAINT pools_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.project_members
+    ADD CONSTRAINT project_members_pkey PRIMARY KEY (project, kind, name);
+ALTER TABLE ONLY public.projects
+    ADD CONSTRAINT projects_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.quarantines
+    ADD CONSTRAINT quarantines_pkey PRIMARY KEY (host);
+ALTER TABLE ONLY public.reads
+    ADD CONSTRAINT reads_pkey PRIMARY KEY (run, "offset");
+ALTER TABLE ONLY public.resource_suggestions
+    ADD CONSTRAINT resource_suggestions_pkey PRIMARY KEY (project, workflow, task, day, memory_bytes, time_s);
+ALTER TABLE ONLY public.restore_points
+    ADD CONSTRAINT restore_points_pkey PRIMARY KEY (number);
+ALTER TABLE ONLY public.results
+    ADD CONSTRAINT results_pkey PRIMARY KEY (key);
+ALTER TABLE ONLY public.retained_limits
+    ADD CONSTRAINT retained_limits_pkey PRIMARY KEY (run, n, name);
+ALTER TABLE ONLY public.run_annotations
+    ADD CONSTRAINT run_annotations_pkey PRIMARY KEY (run, n);
+ALTER TABLE ONLY public.run_commands
+    ADD CONSTRAINT run_commands_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.run_outcomes
+    ADD CONSTRAINT run_outcomes_pkey PRIMARY KEY (run);
+ALTER TABLE ONLY public.run_times
+    ADD CONSTRAINT run_times_pkey PRIMARY KEY (workflow, task);
+ALTER TABLE ONLY public.runs
+    ADD CONSTRAINT runs_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.runs
+    ADD CONSTRAINT runs_project_owner_key UNIQUE (project, owner, key);
+ALTER TABLE ONLY public.schedule_refreshes
+    ADD CONSTRAINT schedule_refreshes_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.schedulers
+    ADD CONSTRAINT schedulers_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.schedules
+    ADD CONSTRAINT schedules_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.scheduling
+    ADD CONSTRAINT scheduling_pkey PRIMARY KEY (version);
+ALTER TABLE ONLY public.schema_version
+    ADD CONSTRAINT schema_version_pkey PRIMARY KEY (revision);
+ALTER TABLE ONLY public.secrets
+    ADD CONSTRAINT secrets_pkey PRIMARY KEY (project, name);
+ALTER TABLE ONLY public.sessions
+    ADD CONSTRAINT sessions_pkey PRIMARY KEY (digest);
+ALTER TABLE ONLY public.shards
+    ADD CONSTRAINT shards_pkey PRIMARY KEY (shard);
+ALTER TABLE ONLY public.share_usage
+    ADD CONSTRAINT share_usage_pkey PRIMARY KEY (task_queue, key, scheduler);
+ALTER TABLE ONLY public.stale_reports
+    ADD CONSTRAINT stale_reports_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.subscriptions
+    ADD CONSTRAINT subscriptions_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.suspensions
+    ADD CONSTRAINT suspensions_pkey PRIMARY KEY (scope, name);
+ALTER TABLE ONLY public.targets
+    ADD CONSTRAINT targets_pkey PRIMARY KEY (version);
+ALTER TABLE ONLY public.task_groupings
+    ADD CONSTRAINT task_groupings_pkey PRIMARY KEY (run);
+ALTER TABLE ONLY public.tasks
+    ADD CONSTRAINT tasks_pkey PRIMARY KEY (run, n);
+ALTER TABLE ONLY public.upload_chunks
+    ADD CONSTRAINT upload_chunks_pkey PRIMARY KEY (project, digest, start);
+ALTER TABLE ONLY public.uploads
+    ADD CONSTRAINT uploads_pkey PRIMARY KEY (digest, project);
+ALTER TABLE ONLY public.usage
+    ADD CONSTRAINT usage_pkey PRIMARY KEY (run, n, attempt);
+ALTER TABLE ONLY public.users
+    ADD CONSTRAINT users_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.versions
+    ADD CONSTRAINT versions_pkey PRIMARY KEY ("offset");
+ALTER TABLE ONLY public.waits
+    ADD CONSTRAINT waits_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.wakeups
+    ADD CONSTRAINT wakeups_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY public.worker_crashes
+    ADD CONSTRAINT worker_crashes_pkey PRIMARY KEY (run, n, attempt);
+ALTER TABLE ONLY public.workers
+    ADD CONSTRAINT workers_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.workflow_states
+    ADD CONSTRAINT workflow_states_pkey PRIMARY KEY (project, workflow);
+ALTER TABLE ONLY public.workflows
+    ADD CONSTRAINT workflows_pkey PRIMARY KEY (digest);
+CREATE INDEX alerts_incident ON public.alerts USING btree (incident, id);
+CREATE INDEX alerts_open ON public.alerts USING btree (id) WHERE ((resolved_at IS NULL) AND (acked_at IS NULL));
+CREATE INDEX alerts_unprocessed ON public.alerts USING btree (id) WHERE (processed_at IS NULL);
+CREATE UNIQUE INDEX api_tokens_digest ON public.api_tokens USING btree (digest);
+CREATE INDEX api_tokens_user ON public.api_tokens USING btree ("user");
+CREATE INDEX attempts_ended ON public.attempts USING btree (ended_at);
+CREATE INDEX audit_entries_run ON public.audit_entries USING btree (run);
+CREATE INDEX audit_events_at ON public.audit_events USING btree (at);
+CREATE INDEX audit_events_project ON public.audit_events USING btree (project, id);
+CREATE INDEX audit_events_user ON public.audit_events USING btree ("user", id);
+CREATE INDEX backfills_schedule ON public.backfills USING btree (schedule, finished_at);
+CREATE INDEX consumers_due_at ON public.consumers USING btree (due_at) WHERE (due_at IS NOT NULL);
+CREATE INDEX datasets_due_at ON public.datasets USING btree (due_at) WHERE (due_at IS NOT NULL);
+CREATE INDEX deliveries_consumer_outcome_offset ON public.deliveries USING btree (consumer, outcome, "offset");
+CREATE INDEX deliveries_key ON public.deliveries USING btree (key) WHERE (key IS NOT NULL);
+CREATE INDEX deliveries_offset ON public.deliveries USING btree ("offset");
+CREATE INDEX deployed_digest ON public.deployed USING btree (digest);
+CREATE INDEX entries_due_at ON public.entries USING btree (due_at);
+CREATE INDEX entries_key_topic_offset ON public.entries USING btree (key, topic, "offset");
+CREATE INDEX entries_topic_offset ON public.entries USING btree (topic, "offset");
+CREATE INDEX inbox_at ON public.inbox USING btree (at);
+CREATE INDEX interests_wait ON public.interests USING btree (wait);
+CREATE INDEX links_topic_role ON public.links USING btree (topic, role);
+CREATE INDEX login_codes_expires_at ON public.login_codes USING btree (expires_at);
+CREATE INDEX maps_open ON public.maps USING btree (shard) WHERE is_open;
+CREATE INDEX notifications_group ON public.notifications USING btree (destination, "group", id);
+CREATE INDEX notifications_waiting ON public.notifications USING btree (next_try_at) WHERE (ended_at IS NULL);
+CREATE INDEX occurrences_at ON public.occurrences USING btree (at);
+CREATE INDEX occurrences_waiting ON public.occurrences USING btree (schedule, logical_time) WHERE (state = 'waiting'::text);
+CREATE INDEX pending_batches_consumer_due_at ON public.pending_batches USING btree (consumer, due_at) WHERE (due_at IS NOT NULL);
+CREATE INDEX project_members_name ON public.project_members USING btree (kind, name);
+CREATE INDEX reads_offset ON public.reads USING btree ("offset");
+CREATE INDEX resource_suggestions_day ON public.resource_suggestions USING btree (day);
+CREATE INDEX results_due_at ON public.results USING btree (due_at) WHERE (due_at IS NOT NULL);
+CREATE INDEX results_holder_run ON public.results USING btree (holder_run) WHERE (holder_run IS NOT NULL);
+CREATE INDEX results_root ON public.results USING btree (root);
+CREATE INDEX results_task_id_used_at ON public.results USING btree (task_id, used_at);
+CREATE INDEX run_annotations_tag ON public.run_annotations USING btree (text, ((substr(run, 6) || substr(run, 1, 5)))) WHERE (n > 0);
+CREATE INDEX run_commands_grants ON public.run_commands USING btree (id) WHERE (action = 'admit'::text);
+CREATE INDEX run_commands_run ON public.run_commands USING btree (run, id);
+CREATE INDEX run_commands_shard ON public.run_commands USING btree (shard, id) WHERE (deferred IS NOT TRUE);
+CREATE INDEX run_outcomes_times ON public.run_outcomes USING btree (workflow, "time", run);
+CREATE INDEX run_times_at ON public.run_times USING btree (at);
+CREATE INDEX runs_accepted ON public.runs USING btree (((substr(id, 6) || substr(id, 1, 5)))) WHERE ((state = 'accepted'::text) AND (blocked IS NOT TRUE));
+CREATE INDEX runs_cancelled ON public.runs USING btree (finished_at, id) WHERE (state = 'cancelled'::text);
+CREATE INDEX runs_children ON public.runs USING btree (parent, parent_n) WHERE (parent IS NOT NULL);
+CREATE INDEX runs_concurrent ON public.runs USING btree (concurrency, blocked, accepted_at, id) WHERE ((concurrency IS NOT NULL) AND ((finished_at IS NULL) OR (paused_at IS NOT NULL)));
+CREATE INDEX runs_created ON public.runs USING btree (((substr(id, 6) || substr(id, 1, 5))));
+CREATE INDEX runs_expires_at ON public.runs USING btree (expires_at) WHERE (expires_at IS NOT NULL);
+CREATE INDEX runs_failed ON public.runs USING btree (finished_at, id) WHERE (state = 'failed'::text);
+CREATE INDEX runs_finished ON public.runs USING btree (shard, finished_at, id) WHERE (finished_at IS NOT NULL);
+CREATE INDEX runs_inheriting ON public.runs USING btree (id) WHERE ((origin_workflow IS NOT NULL) AND ((finished_at IS NULL) OR (paused_at IS NOT NULL)));
+CREATE INDEX runs_not_before ON public.runs USING btree (not_before) WHERE (not_before IS NOT NULL);
+CREATE INDEX runs_open ON public.runs USING btree (accepted_at, id) WHERE (finished_at IS NULL);
+CREATE INDEX runs_origin_slots ON public.runs USING btree (project, workflow) WHERE ((origin_type IS NOT NULL) AND ((finished_at IS NULL) OR (paused_at IS NOT NULL)));
+CREATE INDEX runs_owner ON public.runs USING btree (((owner || ''::text)), (((substr(id, 6) || substr(id, 1, 5)) || ''::text)));
+CREATE INDEX runs_paused ON public.runs USING btree (shard) WHERE (paused_at IS NOT NULL);
+CREATE INDEX runs_project ON public.runs USING btree (((project || ''::text)), (((substr(id, 6) || substr(id, 1, 5)) || ''::text)));
+CREATE INDEX runs_queued ON public.runs USING btree (((substr(id, 6) || substr(id, 1, 5)))) WHERE ((blocked IS TRUE) AND (finished_at IS NULL) AND ((previous_state IS NOT NULL) OR (origin_type IS NOT NULL)));
+CREATE INDEX runs_times ON public.runs USING btree (workflow, logical_time, accepted_at);
+CREATE INDEX runs_with_site ON public.runs USING btree (shard) WHERE ((finished_at IS NULL) AND (site IS NOT NULL));
+CREATE INDEX runs_workflow ON public.runs USING btree (((workflow || ''::text)), (((substr(id, 6) || substr(id, 1, 5)) || ''::text)));
+CREATE INDEX schedules_due ON public.schedules USING btree (due_at) WHERE (due_at IS NOT NULL);
+CREATE INDEX stale_reports_run ON public.stale_reports USING btree (run, n);
+CREATE INDEX tasks_ageing ON public.tasks USING btree (((ready_at - (((priority + level))::bigint * 600000000)))) WHERE ((state = 'ready'::text) AND (level > 0) AND ((priority + level) > 7));
+CREATE INDEX tasks_delayed ON public.tasks USING btree (run, due_at) WHERE ((state = 'deferred'::text) OR ((state = 'waiting'::text) AND (due_at IS NOT NULL)));
+CREATE INDEX tasks_due ON public.tasks USING btree (due_at) WHERE (due_at IS NOT NULL);
+CREATE INDEX tasks_failed ON public.tasks USING btree (finished_at) WHERE (state = 'failed'::text);
+CREATE INDEX tasks_held ON public.tasks USING btree (run, groups, n) WHERE ((state = 'waiting'::text) AND (unmet_needs = 0) AND (due_at IS NULL));
+CREATE INDEX tasks_in_flight ON public.tasks USING btree (shard) WHERE (state = ANY (ARRAY['dispatched'::text, 'queued'::text, 'running'::text, 'suspended'::text, 'unreachable'::text, 'cancelling'::text]));
+CREATE INDEX tasks_late ON public.tasks USING btree (deadline_at) WHERE ((deadline_at < '253370764800000000'::bigint) AND (finished_at IS NULL));
+CREATE INDEX tasks_ready ON public.tasks USING btree (shard, scheduling_key, level, deadline_at, queued_at, minus_path_s, ready_at, ((substr(run, 6) || substr(run, 1, 5))), n) WHERE (state = 'ready'::text);
+CREATE INDEX tasks_unsuccessful ON public.tasks USING btree (run, state, cause) WHERE ((finished_at IS NOT NULL) AND (state <> 'succeeded'::text));
+CREATE INDEX uploads_used_at ON public.uploads USING btree (used_at);
+CREATE UNIQUE INDEX users_oidc ON public.users USING btree (oidc_issuer, oidc_subject);
+CREATE INDEX versions_key ON public.versions USING btree (key) WHERE (key IS NOT NULL);
+CREATE INDEX versions_root ON public.versions USING btree (root) WHERE (root IS NOT NULL);
+CREATE INDEX versions_topic_offset ON public.versions USING btree (topic, "offset");
+CREATE INDEX versions_topic_partition_offset ON public.versions USING btree (topic, partition, "offset");
+CREATE INDEX waits_due_at ON public.waits USING btree (due_at) WHERE (due_at IS NOT NULL);
+CREATE INDEX waits_run ON public.waits USING btree (run);
+CREATE INDEX worker_crashes_instance_id ON public.worker_crashes USING btree (instance_id);
+CREATE INDEX worker_crashes_shard ON public.worker_crashes USING btree (shard);
+CREATE INDEX workflows_package ON public.workflows USING btree (package) WHERE (package IS NOT NULL);

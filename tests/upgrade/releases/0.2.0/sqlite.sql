@@ -1,0 +1,1068 @@
+BEGIN TRANSACTION;
+CREATE TABLE alerts (
+    id INTEGER NOT NULL,
+    message_id TEXT,
+    incident TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    subject TEXT NOT NULL,
+    text TEXT NOT NULL,
+    severity TEXT,
+    site TEXT NOT NULL,
+    owner TEXT NOT NULL,
+    cause TEXT NOT NULL,
+    suggested_command TEXT NOT NULL,
+    excerpt TEXT NOT NULL,
+    resolved BOOLEAN NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    at BIGINT NOT NULL,
+    processed_at BIGINT,
+    repeats INTEGER DEFAULT 0 NOT NULL,
+    resolved_at BIGINT,
+    resolution TEXT,
+    acked_at BIGINT,
+    acked_by TEXT,
+    note TEXT,
+    PRIMARY KEY (id),
+    CONSTRAINT alerts_message UNIQUE (message_id)
+);
+CREATE TABLE api_tokens (
+    id TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    user TEXT NOT NULL,
+    name TEXT NOT NULL,
+    limited_to TEXT,
+    created_at BIGINT NOT NULL,
+    expires_at BIGINT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE attempts (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    transition TEXT NOT NULL,
+    worker TEXT,
+    dispatched_at BIGINT,
+    started_at BIGINT,
+    ended_at BIGINT NOT NULL,
+    cause TEXT,
+    message TEXT,
+    exit_code INTEGER,
+    was_circuit_open BOOLEAN NOT NULL,
+    ready_at BIGINT,
+    job_id TEXT,
+    node TEXT,
+    in_pilot BOOLEAN,
+    PRIMARY KEY (run, n, attempt)
+);
+INSERT INTO "attempts" VALUES('7f9bncvhr41yx100',0,1,'retry','job-laptop',1767614455729485,1767614456283931,1767614456851617,'exit','the command ended with exit code 1',1,0,1767614455729485,NULL,NULL,NULL);
+CREATE TABLE audit_entries (
+    run TEXT NOT NULL,
+    action TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    actor TEXT,
+    reason TEXT,
+    detail TEXT,
+    problem TEXT,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE audit_events (
+    at BIGINT NOT NULL,
+    user TEXT NOT NULL,
+    token_id TEXT NOT NULL,
+    address TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    method TEXT NOT NULL,
+    path TEXT NOT NULL,
+    status INTEGER NOT NULL,
+    detail TEXT NOT NULL,
+    requests INTEGER NOT NULL,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id)
+);
+INSERT INTO "audit_events" VALUES(1767614420350269,'local','','','','POST','/api/v1/login-codes',201,'{}',1,1);
+INSERT INTO "audit_events" VALUES(1767614424559512,'local','','','default','POST','/api/v1/deployments',200,'{"dry_run":["true"],"workflow":["nightly"]}',1,2);
+INSERT INTO "audit_events" VALUES(1767614425065015,'local','','','default','POST','/api/v1/deployments',200,'{"workflow":["nightly"]}',1,3);
+INSERT INTO "audit_events" VALUES(1767614428768657,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["chw7wcvhr3va1700"]}',1,4);
+INSERT INTO "audit_events" VALUES(1767614442380701,'local','','','default','PUT','/api/v1/uploads/manifests/6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82',200,'{}',1,5);
+INSERT INTO "audit_events" VALUES(1767614442807014,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["ry7p6cvhr3yrs800"]}',1,6);
+INSERT INTO "audit_events" VALUES(1767614453003278,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["m2h7scvhr410x500"]}',1,7);
+INSERT INTO "audit_events" VALUES(1767614455728859,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["7f9bncvhr41yx100"]}',1,8);
+CREATE TABLE backfills (
+    id TEXT NOT NULL,
+    begins_at BIGINT NOT NULL,
+    ends_at BIGINT NOT NULL,
+    parallel INTEGER NOT NULL,
+    newest_first BOOLEAN NOT NULL,
+    force BOOLEAN NOT NULL,
+    task_class TEXT,
+    total INTEGER NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    cursor BIGINT NOT NULL,
+    desired_state TEXT NOT NULL,
+    started INTEGER NOT NULL,
+    existing INTEGER NOT NULL,
+    rejected INTEGER NOT NULL,
+    finished_at BIGINT,
+    only_failed BOOLEAN NOT NULL,
+    schedule TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE buckets (
+    name TEXT NOT NULL,
+    tokens DOUBLE NOT NULL,
+    at BIGINT NOT NULL,
+    full_at BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE cache_stats (
+    project TEXT DEFAULT 'default' NOT NULL,
+    lookups BIGINT NOT NULL,
+    hits BIGINT NOT NULL,
+    waited BIGINT NOT NULL,
+    executed BIGINT NOT NULL,
+    failed BIGINT NOT NULL,
+    lost BIGINT NOT NULL,
+    PRIMARY KEY (project)
+);
+INSERT INTO "cache_stats" VALUES('default',2,0,0,2,0,0);
+CREATE TABLE circuits (
+    name TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    reason TEXT NOT NULL,
+    faults BIGINT NOT NULL,
+    opened_at BIGINT,
+    next_try_at BIGINT,
+    probes BIGINT NOT NULL,
+    prober BIGINT,
+    PRIMARY KEY (name)
+);
+CREATE TABLE compacted_occurrences (
+    schedule TEXT NOT NULL,
+    day BIGINT NOT NULL,
+    started INTEGER NOT NULL,
+    skipped INTEGER NOT NULL,
+    seconds BLOB NOT NULL,
+    skipped_seconds BLOB NOT NULL,
+    first_clock_at BIGINT,
+    PRIMARY KEY (schedule, day)
+);
+CREATE TABLE configuration (
+    name TEXT NOT NULL,
+    value TEXT,
+    version INTEGER NOT NULL,
+    PRIMARY KEY (name),
+    CONSTRAINT configuration_version UNIQUE (version)
+);
+CREATE TABLE consumers (
+    name TEXT NOT NULL,
+    type TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    owner TEXT NOT NULL,
+    rule TEXT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    due_at BIGINT,
+    paused_at BIGINT,
+    last_run TEXT,
+    blocked TEXT NOT NULL,
+    counts TEXT NOT NULL,
+    recent TEXT NOT NULL,
+    is_stalled BOOLEAN NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE datasets (
+    topic TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    versions BIGINT NOT NULL,
+    newest_at BIGINT,
+    fresh_s DOUBLE,
+    due_at BIGINT,
+    PRIMARY KEY (topic)
+);
+CREATE TABLE dead_letters (
+    id INTEGER NOT NULL,
+    message_id TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    exchange TEXT NOT NULL,
+    routing_key TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    body BLOB NOT NULL,
+    headers TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    PRIMARY KEY (id),
+    CONSTRAINT dead_letters_message UNIQUE (message_id)
+);
+CREATE TABLE deliveries (
+    consumer TEXT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    outcome TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    "key" TEXT,
+    detail TEXT NOT NULL,
+    run TEXT,
+    PRIMARY KEY (consumer, "offset")
+);
+CREATE TABLE deployed (
+    schedule TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    digest TEXT,
+    rule TEXT,
+    since BIGINT NOT NULL,
+    owner TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (schedule, version)
+);
+INSERT INTO "deployed" VALUES('default/nightly',1,'992b044681b0bfa7a04edd8fe5fb4e9677f36b981f669ead2885bcd53b658b40','{"schedule":{"cron":"0 3 * * *","until":"2026-01-07","misfire":"all"}}',1767614424689049,'root','root',1767614424689049);
+CREATE TABLE email_addresses (
+    owner TEXT NOT NULL,
+    address TEXT,
+    pending_address TEXT,
+    code_digest TEXT,
+    set_at BIGINT NOT NULL,
+    PRIMARY KEY (owner)
+);
+CREATE TABLE entries (
+    "offset" BIGINT NOT NULL,
+    topic TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    body TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    due_at BIGINT NOT NULL,
+    PRIMARY KEY ("offset")
+);
+CREATE TABLE history (
+    run TEXT NOT NULL,
+    position INTEGER NOT NULL,
+    entry TEXT NOT NULL,
+    PRIMARY KEY (run, position)
+);
+INSERT INTO "history" VALUES('ry7p6cvhr3yrs800',0,'{"calls":[["square[0]","eaeb0f0edcc4aecbb11b240c-1","square(n=2)",1],["square[1]","a1a22b62592fb01d6a2b296a-1","square(n=3)",2]]}');
+INSERT INTO "history" VALUES('ry7p6cvhr3yrs800',1,'{"name":"square[0]","state":"succeeded","output":4,"manifest":""}');
+INSERT INTO "history" VALUES('ry7p6cvhr3yrs800',2,'{"name":"square[1]","state":"succeeded","output":9,"manifest":""}');
+INSERT INTO "history" VALUES('ry7p6cvhr3yrs800',3,'{"calls":[["approve","1d7872483c4943cafd540e36-1","approve()",3]]}');
+CREATE TABLE inbox (
+    message_id TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (message_id)
+);
+CREATE TABLE inbox_items (
+    id INTEGER NOT NULL,
+    type TEXT NOT NULL,
+    subject TEXT NOT NULL,
+    body TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE installation (
+    id SMALLINT NOT NULL,
+    shards SMALLINT NOT NULL,
+    changes BIGINT,
+    secrets_public_key TEXT,
+    PRIMARY KEY (id)
+);
+INSERT INTO "installation" VALUES(1,1,28,'553c2b5cd9dbb46556cbf98acfb0f5498022d2cb009f80d08b329fd1f393d004');
+CREATE TABLE interests (
+    topic TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    wait TEXT NOT NULL,
+    PRIMARY KEY (topic, "key", wait)
+);
+CREATE TABLE items (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    first INTEGER NOT NULL,
+    items TEXT NOT NULL,
+    PRIMARY KEY (run, n, first)
+);
+INSERT INTO "items" VALUES('chw7wcvhr3va1700',0,0,'[["a",{"name":"a"},[],["counts/a.txt"],"",{},false],["b",{"name":"b"},[],["counts/b.txt"],"",{},false]]');
+CREATE TABLE journal (
+    id SMALLINT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    PRIMARY KEY (id)
+);
+INSERT INTO "journal" VALUES(1,0);
+CREATE TABLE limit_allocations (
+    name TEXT NOT NULL,
+    scheduler TEXT NOT NULL,
+    size INTEGER NOT NULL,
+    used INTEGER NOT NULL,
+    wanted INTEGER NOT NULL,
+    max_units INTEGER NOT NULL,
+    starved_rounds INTEGER NOT NULL,
+    PRIMARY KEY (name, scheduler)
+);
+CREATE TABLE limits (
+    name TEXT NOT NULL,
+    maximum INTEGER NOT NULL,
+    starts INTEGER,
+    per_s DOUBLE,
+    burst INTEGER,
+    "by" TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE links (
+    name TEXT NOT NULL,
+    role TEXT NOT NULL,
+    topic TEXT NOT NULL,
+    since BIGINT NOT NULL,
+    PRIMARY KEY (name, role, topic)
+);
+CREATE TABLE login_codes (
+    digest TEXT NOT NULL,
+    expires_at BIGINT NOT NULL,
+    user TEXT NOT NULL,
+    token_id TEXT,
+    PRIMARY KEY (digest)
+);
+INSERT INTO "login_codes" VALUES('b3e09f0fa4effe4d8672084218c93c6631ed33766164e770d0b70ed0e7b4d26c',1767700820334579,'local',NULL);
+CREATE TABLE logs (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    stream TEXT NOT NULL,
+    start INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    at INTEGER,
+    received_at BIGINT,
+    PRIMARY KEY (run, n, attempt, stream, start)
+);
+CREATE TABLE maps (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    first INTEGER NOT NULL,
+    size INTEGER NOT NULL,
+    created INTEGER NOT NULL,
+    ended INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    is_open BOOLEAN NOT NULL,
+    PRIMARY KEY (run, n)
+);
+INSERT INTO "maps" VALUES('chw7wcvhr3va1700',0,0,5,2,2,2,0,0);
+CREATE TABLE needs (
+    run TEXT NOT NULL,
+    upstream INTEGER NOT NULL,
+    n INTEGER NOT NULL,
+    condition TEXT,
+    cases TEXT,
+    PRIMARY KEY (run, upstream, n)
+);
+INSERT INTO "needs" VALUES('chw7wcvhr3va1700',0,1,NULL,NULL);
+INSERT INTO "needs" VALUES('chw7wcvhr3va1700',1,2,NULL,NULL);
+INSERT INTO "needs" VALUES('ry7p6cvhr3yrs800',2,3,NULL,NULL);
+CREATE TABLE notifications (
+    token TEXT NOT NULL,
+    destination TEXT NOT NULL,
+    "group" TEXT NOT NULL,
+    content TEXT NOT NULL,
+    opened_at BIGINT NOT NULL,
+    due_at BIGINT NOT NULL,
+    next_try_at BIGINT NOT NULL,
+    window_s DOUBLE NOT NULL,
+    tries INTEGER NOT NULL,
+    sealed BOOLEAN NOT NULL,
+    claimed_by TEXT,
+    ended_at BIGINT,
+    outcome TEXT,
+    webhook TEXT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id),
+    CONSTRAINT notifications_token UNIQUE (token)
+);
+CREATE TABLE occurrences (
+    schedule TEXT NOT NULL,
+    logical_time BIGINT NOT NULL,
+    origin TEXT NOT NULL,
+    origin_type TEXT NOT NULL,
+    offset_s INTEGER NOT NULL,
+    tz TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    at BIGINT NOT NULL,
+    state TEXT NOT NULL,
+    reason TEXT,
+    detail TEXT,
+    run TEXT,
+    run_state TEXT,
+    run_finished_at BIGINT,
+    triggered_by TEXT,
+    superseded_by BIGINT,
+    PRIMARY KEY (schedule, logical_time, origin, origin_type)
+);
+CREATE TABLE outbox (
+    message_id TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    exchange TEXT NOT NULL,
+    routing_key TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    body BLOB NOT NULL,
+    priority SMALLINT NOT NULL,
+    mandatory BOOLEAN NOT NULL,
+    correlation_id TEXT,
+    headers TEXT NOT NULL,
+    PRIMARY KEY (message_id)
+);
+CREATE TABLE pending_batches (
+    consumer TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    offsets TEXT NOT NULL,
+    size BIGINT NOT NULL,
+    at BIGINT NOT NULL,
+    due_at BIGINT,
+    superseded TEXT NOT NULL,
+    is_quorum BOOLEAN NOT NULL,
+    PRIMARY KEY (consumer, "key")
+);
+CREATE TABLE pilots (
+    run TEXT NOT NULL,
+    worker TEXT NOT NULL,
+    job_id TEXT NOT NULL,
+    node TEXT NOT NULL,
+    cpus INTEGER NOT NULL,
+    tasks INTEGER NOT NULL,
+    elapsed_s DOUBLE NOT NULL,
+    busy_cpu_s DOUBLE NOT NULL,
+    PRIMARY KEY (run, worker, job_id)
+);
+CREATE TABLE pools (
+    name TEXT NOT NULL,
+    projects TEXT,
+    user_number INTEGER NOT NULL,
+    oldest_user_number INTEGER NOT NULL,
+    requires_containers BOOLEAN NOT NULL,
+    revoked_at BIGINT,
+    PRIMARY KEY (name)
+);
+CREATE TABLE project_members (
+    project TEXT DEFAULT 'default' NOT NULL,
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    role TEXT NOT NULL,
+    PRIMARY KEY (project, kind, name)
+);
+CREATE TABLE projects (
+    name TEXT NOT NULL,
+    description TEXT NOT NULL,
+    max_priority BIGINT,
+    max_active_runs BIGINT,
+    max_stored_bytes BIGINT,
+    stored_bytes BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE quarantines (
+    host TEXT NOT NULL,
+    failure_count INTEGER NOT NULL,
+    quarantine_count INTEGER NOT NULL,
+    until BIGINT,
+    reason TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (host)
+);
+CREATE TABLE reads (
+    run TEXT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    since BIGINT NOT NULL,
+    PRIMARY KEY (run, "offset")
+);
+CREATE TABLE resource_suggestions (
+    project TEXT DEFAULT 'default' NOT NULL,
+    workflow TEXT NOT NULL,
+    task TEXT NOT NULL,
+    day BIGINT NOT NULL,
+    memory_bytes BIGINT NOT NULL,
+    time_s BIGINT NOT NULL,
+    PRIMARY KEY (project, workflow, task, day, memory_bytes, time_s)
+);
+INSERT INTO "resource_suggestions" VALUES('default','words','count',1767571200000000,268435456,60);
+INSERT INTO "resource_suggestions" VALUES('default','squares','square',1767571200000000,268435456,60);
+CREATE TABLE restore_points (
+    number INTEGER NOT NULL,
+    last_run TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (number)
+);
+CREATE TABLE results (
+    "key" TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    workflow TEXT NOT NULL,
+    task TEXT NOT NULL,
+    run TEXT NOT NULL,
+    n BIGINT NOT NULL,
+    root TEXT NOT NULL,
+    ticket TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    output TEXT,
+    due_at BIGINT,
+    is_invalidated BOOLEAN NOT NULL,
+    attempt BIGINT NOT NULL,
+    task_id TEXT NOT NULL,
+    used_at BIGINT NOT NULL,
+    parts TEXT NOT NULL,
+    holder_run TEXT,
+    files TEXT,
+    PRIMARY KEY ("key")
+);
+INSERT INTO "results" VALUES('86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c','default','words','count[a]','chw7wcvhr3va1700',5,'chw7wcvhr3va1700','hbbmzzftdrp0q5zs',1767614438202579,'{"exit_code":0}',NULL,0,1,'4ead6013af580eab797e71f89a0e6535',1767614438202579,'{"command":"1700f8aa11fb792fe7db2257d198315f","declared outputs":"1343b17252287d3953e59a5aebd5d384","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/a.txt":"e0ab2ca1"}','chw7wcvhr3va1700','["c95dfc061b6aa9022de2aef026ccd02f79dfe108f2668f4b6b4498346be95920","f0c5b946edb2ea595fd58755ee391dc2","c8525021aea9e3acedc0a1d53e9a61a373748b0572e37d3b9679164325c94626","8eb25e2e6939e0b6eb18e7e590d8b228"]');
+INSERT INTO "results" VALUES('9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960','default','words','count[b]','chw7wcvhr3va1700',6,'chw7wcvhr3va1700','rfqdna15fm715gpd',1767614438202579,'{"exit_code":0}',NULL,0,1,'ba944cb17412a141b01e014a51f50654',1767614438202579,'{"command":"dffac05d09ff183b263538acc5059762","declared outputs":"e4bfad7d35f4b4ab7e38797e7f4571d2","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/b.txt":"6da2ec43"}','chw7wcvhr3va1700','["2beef88a2c7abc2ebc82432b9db58f2eeb3624c7dba936c2aa904f9becbb6194","ebb3c7548fe2013bdbcdbc5aae860c3b","d9ed21524327944eed4e8d1ced3e7d5c3b274d7d498d2b340b1146d8b630b724","8efd69e42ab57120c509221a9e5e7c62"]');
+CREATE TABLE retained_limits (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    units INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (run, n, name)
+);
+CREATE TABLE run_annotations (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    PRIMARY KEY (run, n)
+);
+CREATE TABLE run_commands (
+    id INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    run TEXT NOT NULL,
+    action TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    reason TEXT,
+    detail TEXT,
+    actor TEXT,
+    "deferred" BOOLEAN,
+    PRIMARY KEY (id)
+);
+CREATE TABLE run_outcomes (
+    run TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    time BIGINT NOT NULL,
+    state TEXT,
+    finished_at BIGINT NOT NULL,
+    PRIMARY KEY (run)
+);
+CREATE TABLE run_times (
+    workflow TEXT NOT NULL,
+    task TEXT NOT NULL,
+    mean_s DOUBLE NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (workflow, task)
+);
+INSERT INTO "run_times" VALUES('words','count',2.34079999998211857326e-01,1767614442360929);
+INSERT INTO "run_times" VALUES('squares','square',3.01999999996041879057e-01,1767614452775646);
+CREATE TABLE runs (
+    id TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    owner TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    params TEXT NOT NULL,
+    priority SMALLINT,
+    logical_time BIGINT,
+    state TEXT NOT NULL,
+    accepted_at BIGINT NOT NULL,
+    tasks INTEGER NOT NULL,
+    unfinished INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    cancelled INTEGER NOT NULL,
+    site TEXT,
+    site_directory TEXT,
+    finished_at BIGINT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    paused_at BIGINT,
+    final_task_count INTEGER,
+    on_failure TEXT,
+    halted BOOLEAN,
+    outcome TEXT,
+    groups TEXT,
+    max_parallel INTEGER,
+    parent TEXT,
+    parent_n INTEGER,
+    task_class TEXT,
+    concurrency TEXT,
+    max_runs INTEGER,
+    when_full TEXT,
+    notify_ended BOOLEAN,
+    notify_failed BOOLEAN,
+    notify_late BOOLEAN,
+    notify_to TEXT,
+    blocked BOOLEAN,
+    origin_type TEXT,
+    origin_id TEXT,
+    deadline_base_at BIGINT,
+    not_before BIGINT,
+    expires_at BIGINT,
+    cancelled_by_operator BOOLEAN,
+    has_files BOOLEAN,
+    hidden_tasks INTEGER,
+    origin_max INTEGER,
+    origin_workflow TEXT,
+    waits_for TEXT,
+    queue_priority SMALLINT,
+    previous_state TEXT,
+    previous_finished_at BIGINT,
+    rerun_pending BOOLEAN,
+    retry_class TEXT,
+    force BOOLEAN,
+    check_inputs BOOLEAN,
+    trigger_chain TEXT,
+    target TEXT,
+    submitted_by TEXT,
+    continues TEXT,
+    repeated_tasks TEXT,
+    env_id TEXT,
+    waits_for_env BOOLEAN,
+    PRIMARY KEY (id),
+    CONSTRAINT runs_project_owner_key UNIQUE (project, owner, "key")
+);
+INSERT INTO "runs" VALUES('chw7wcvhr3va1700',0,'root','e1f16d35095293bcceb6','words','6516caac73fabe03cc8220ed4daff62a9201f6a9a104114755b02e29f8e0ff48','{}',NULL,NULL,'running',1767614428420918,7,2,0,0,'local','78ff',NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,1,1,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'d9af5ea90d39e30e93f113c68d04dd00',NULL);
+INSERT INTO "runs" VALUES('ry7p6cvhr3yrs800',0,'root','848ca147319314f95502','squares','1442b0d6a3ee0abb849ee415409339fb61d4fc3092855ef231152206f59a9e0b','{}',NULL,NULL,'running',1767614442597799,4,2,0,0,'local','78ff',NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,1,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'8aa7966c1aceea0d9cab5c1e7a48ec4e',NULL);
+INSERT INTO "runs" VALUES('m2h7scvhr410x500',0,'root','200527d364e2b6391d32','approval','aef1707489a4d735fd4e2d9ecafb9be09f142a845cba87669e9114c072f89e5f','{}',NULL,NULL,'running',1767614451828098,1,1,0,0,NULL,NULL,NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'f8c83f0fb2f83aeeab8df11e14d5b539',NULL);
+INSERT INTO "runs" VALUES('7f9bncvhr41yx100',0,'root','ec11efa75e242a284f7d','retry','3aa9144f0f238e1f37ee1a5f06fd140920248e2104aebfd46ba356259c1cb16c','{}',NULL,NULL,'running',1767614455668928,1,1,0,0,'local','78ff',NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'5803acd6aef9e8b28a0f53e8c4d79a3d',NULL);
+CREATE TABLE schedule_refreshes (
+    id INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    schedule TEXT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE schedulers (
+    name TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    heartbeat BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE schedules (
+    name TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    cursor BIGINT NOT NULL,
+    next_at BIGINT,
+    due_at BIGINT,
+    waiting INTEGER NOT NULL,
+    backfilled_until BIGINT,
+    is_lagging BOOLEAN NOT NULL,
+    paused_at BIGINT,
+    pause_reason TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    PRIMARY KEY (name)
+);
+INSERT INTO "schedules" VALUES('default/nightly',0,1767614424689049,1767668400000000,1767668400000000,0,NULL,0,NULL,'',1);
+CREATE TABLE scheduling (
+    version INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (version)
+);
+CREATE TABLE schema_version (
+    revision INTEGER NOT NULL,
+    warrener TEXT NOT NULL,
+    PRIMARY KEY (revision)
+);
+INSERT INTO "schema_version" VALUES(1,'0.2.0');
+CREATE TABLE secrets (
+    project TEXT DEFAULT 'default' NOT NULL,
+    name TEXT NOT NULL,
+    sealed TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (project, name)
+);
+CREATE TABLE sessions (
+    digest TEXT NOT NULL,
+    expires_at BIGINT NOT NULL,
+    idle_expires_at BIGINT NOT NULL,
+    user TEXT NOT NULL,
+    token_id TEXT,
+    PRIMARY KEY (digest)
+);
+CREATE TABLE shards (
+    shard SMALLINT NOT NULL,
+    leader TEXT,
+    epoch BIGINT NOT NULL,
+    heartbeat BIGINT NOT NULL,
+    at BIGINT,
+    PRIMARY KEY (shard)
+);
+INSERT INTO "shards" VALUES(0,NULL,1,21,1767614456684767);
+CREATE TABLE share_usage (
+    task_queue TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    scheduler TEXT NOT NULL,
+    slot_s DOUBLE NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (task_queue, "key", scheduler)
+);
+CREATE TABLE stale_reports (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    worker TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    report TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE subscriptions (
+    name TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    rule TEXT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    dropped BIGINT NOT NULL,
+    holder TEXT NOT NULL,
+    due_at BIGINT,
+    faults BIGINT NOT NULL,
+    message TEXT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE suspensions (
+    scope TEXT NOT NULL,
+    name TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    begins_at BIGINT,
+    ends_at BIGINT,
+    PRIMARY KEY (scope, name)
+);
+CREATE TABLE targets (
+    version INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (version)
+);
+INSERT INTO "targets" VALUES(0,'{"allow_any_options":true,"local_capacity":{"cpus":2,"memory":25272778752}}','default',1767614406944719);
+CREATE TABLE task_groupings (
+    run TEXT NOT NULL,
+    revision TEXT NOT NULL,
+    grouping TEXT NOT NULL,
+    PRIMARY KEY (run)
+);
+CREATE TABLE tasks (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    name TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    scheduling_key TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    spec TEXT NOT NULL,
+    templated BOOLEAN NOT NULL,
+    policy TEXT NOT NULL,
+    groups TEXT DEFAULT '[]' NOT NULL,
+    priority SMALLINT NOT NULL,
+    slots INTEGER NOT NULL,
+    deadline_at BIGINT NOT NULL,
+    fanout INTEGER NOT NULL,
+    state TEXT NOT NULL,
+    unmet_needs INTEGER NOT NULL,
+    level SMALLINT NOT NULL,
+    minus_path_s DOUBLE NOT NULL,
+    ready_at BIGINT,
+    queued_at BIGINT,
+    due_at BIGINT,
+    attempt INTEGER NOT NULL,
+    tries INTEGER NOT NULL,
+    requeues INTEGER NOT NULL,
+    worker TEXT,
+    instance_id TEXT,
+    dispatched_at BIGINT,
+    started_at BIGINT,
+    finished_at BIGINT,
+    cause TEXT,
+    message TEXT,
+    exit_code INTEGER,
+    output TEXT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    join_verdicts SMALLINT,
+    excused BOOLEAN,
+    first_attempt INTEGER,
+    parent INTEGER,
+    flags SMALLINT DEFAULT 0 NOT NULL,
+    wait_type TEXT,
+    wait_state TEXT,
+    child_run TEXT,
+    files TEXT,
+    cache_miss TEXT,
+    partial_output_dir TEXT,
+    partial_output_host TEXT,
+    job_id TEXT,
+    node TEXT,
+    in_pilot BOOLEAN,
+    auto_memory_bytes BIGINT,
+    named_pool TEXT,
+    changed BIGINT,
+    owner TEXT NOT NULL,
+    PRIMARY KEY (run, n)
+);
+INSERT INTO "tasks" VALUES('chw7wcvhr3va1700',0,0,'count','job','job','words','{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"item_data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"for_each":{"as":"name","source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt"},"outputs":["counts/{{ name }}.txt"],"keys":["name"]}}',1,'{"uses_events":true}','[]',4,1,253370764800000000,1,'succeeded',0,5,-3.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,1767614438086222,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,NULL,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,13,'root');
+INSERT INTO "tasks" VALUES('chw7wcvhr3va1700',1,0,'total','job','job?slocal~78ff','words','{"argv":["bash","-e","-u","-o","pipefail","-c","LC_COLLATE=C; [ \"$WARRENER_ATTEMPT\" -gt 1 ] || while [ -d \"$PWD\" ]; do sleep 1; done\nawk ''{n += $1} END {print n}'' ''counts/''*''.txt'' > ''total.txt''\n"],"directory":"@PROJECT@","directory_inode":@INODE@,"inputs":["counts/*.txt"],"produced":["counts/*.txt"],"companion_outputs":["counts/*.txt"],"outputs":["total.txt"]}',0,'{}','[]',4,1,253370764800000000,1,'running',0,5,-2.0,1767614438086222,1767614429604992,1767614473530438,1,0,0,'job-laptop','cvhr3qzzh4r151gk',1767614438086222,1767614438530438,NULL,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,NULL,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,14,'root');
+INSERT INTO "tasks" VALUES('chw7wcvhr3va1700',2,0,'warrener.publish','stage','stage','words','{"directory":"@PROJECT@","directory_inode":@INODE@,"publish":{"files":["total.txt"]}}',0,'{"join":"none_failed"}','[]',0,1,253370764800000000,0,'waiting',1,9,-1.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,NULL,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,1,'root');
+INSERT INTO "tasks" VALUES('chw7wcvhr3va1700',3,0,'count[]','stage','stage','words','{"source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt","task_queue":"job"},"max_items":100000,"item_count":2,"item_bytes":8192,"is_complete":true}',0,'{"allow_failure":true,"repeats":true}','[]',4,1,253370764800000000,0,'succeeded',0,5,-3.0,1767614428981865,1767614428981865,NULL,1,0,0,'stage-laptop','cvhr3q73bvbyr6mm',1767614428981865,1767614429367627,1767614429576164,NULL,NULL,NULL,'null','default',NULL,NULL,NULL,0,0,NULL,NULL,NULL,'["","","","9077166d8e2c616653734f856bf25f85"]',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,4,'root');
+INSERT INTO "tasks" VALUES('chw7wcvhr3va1700',5,0,'count[a]','job','job?slocal~78ff','words','{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"item":{"name":"a"}}',1,'{"allow_failure":true,"uses_events":true}','[]',4,1,253370764800000000,0,'succeeded',0,5,-3.0,1767614435757866,1767614429604992,NULL,1,0,0,'job-laptop','cvhr3qzzh4r151gk',1767614435757866,1767614436474071,1767614437350756,NULL,NULL,0,'{"exit_code":0}','default',NULL,NULL,NULL,0,0,NULL,'{"input_digest":"8eb25e2e6939e0b6eb18e7e590d8b228","input_parts":{"the program wc":"55fcb9c5","texts/a.txt":"e0ab2ca1"},"cache_key":"86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c","first_lookup_at":"2026-01-05T12:00:33.201135+00:00","leader_ticket":"hbbmzzftdrp0q5zs"}',NULL,'["c95dfc061b6aa9022de2aef026ccd02f79dfe108f2668f4b6b4498346be95920","f0c5b946edb2ea595fd58755ee391dc2","c8525021aea9e3acedc0a1d53e9a61a373748b0572e37d3b9679164325c94626","8eb25e2e6939e0b6eb18e7e590d8b228"]','no earlier result',NULL,NULL,NULL,NULL,NULL,NULL,NULL,12,'root');
+INSERT INTO "tasks" VALUES('chw7wcvhr3va1700',6,0,'count[b]','job','job?slocal~78ff','words','{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"item":{"name":"b"}}',1,'{"allow_failure":true,"uses_events":true}','[]',4,1,253370764800000000,0,'succeeded',0,5,-3.0,1767614436192481,1767614429604992,NULL,1,0,0,'job-laptop','cvhr3qzzh4r151gk',1767614436192481,1767614436756740,1767614438086222,NULL,NULL,0,'{"exit_code":0}','default',NULL,NULL,NULL,0,0,NULL,'{"input_digest":"8efd69e42ab57120c509221a9e5e7c62","input_parts":{"the program wc":"55fcb9c5","texts/b.txt":"6da2ec43"},"cache_key":"9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960","first_lookup_at":"2026-01-05T12:00:33.201135+00:00","leader_ticket":"rfqdna15fm715gpd"}',NULL,'["2beef88a2c7abc2ebc82432b9db58f2eeb3624c7dba936c2aa904f9becbb6194","ebb3c7548fe2013bdbcdbc5aae860c3b","d9ed21524327944eed4e8d1ced3e7d5c3b274d7d498d2b340b1146d8b630b724","8efd69e42ab57120c509221a9e5e7c62"]','no earlier result',NULL,NULL,NULL,NULL,NULL,NULL,NULL,13,'root');
+INSERT INTO "tasks" VALUES('chw7wcvhr3va1700',7,0,'count[a][inputs][]','job','job?slocal~78ff','words','{"files_request":{}}',0,'{"expected_duration_s":0.1,"allow_failure":true}','[]',4,1,253370764800000000,0,'succeeded',0,5,-3.0,1767614429604992,1767614429604992,NULL,1,0,0,'job-laptop','cvhr3qzzh4r151gk',1767614429604992,1767614432525011,1767614433201135,NULL,NULL,0,'null','default',NULL,NULL,NULL,5,2048,NULL,'{"waiters":[5,6]}',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,7,'root');
+INSERT INTO "tasks" VALUES('ry7p6cvhr3yrs800',0,0,'workflow','job','job?slocal~78ff','squares','{"argv":["squares:squares"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","function":"squares:squares","is_driver":true,"python":"@PYTHON@","target":"local"}',0,'{"expected_duration_s":0.1,"retries":{"count":3,"delay":0.0,"on":["exit"]},"is_driver":true}','[]',4,1,253370764800000000,0,'deferred',0,5,-0.1,1767614448753649,1767614442807743,NULL,2,0,0,'job-laptop','cvhr3qzzh4r151gk',1767614448753649,1767614448870153,NULL,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,NULL,4096,'calls','{"driver":{"length":4,"calls":3,"ends":2,"wake_at":3,"delivered":3,"replayed":3}}',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,22,'root');
+INSERT INTO "tasks" VALUES('ry7p6cvhr3yrs800',1,0,'square[0]','job','job?slocal~78ff','squares','{"argv":["squares:square"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","function":"squares:square","fingerprint":"9480037647cd9157dec1ea35f38ed32765c011918a625866bc0168c54000e2bc","gets_upstream":true,"python":"@PYTHON@","kwargs":{"n":{"$type":"result","value":2}}}',0,'{"allow_failure":true,"is_call":true,"group":"square"}','["square"]',4,1,253370764800000000,0,'succeeded',0,5,-1.0,1767614448223156,1767614442807743,NULL,1,0,0,'job-laptop','cvhr3qzzh4r151gk',1767614448223156,1767614448331974,1767614448717462,NULL,NULL,0,'4','default',NULL,NULL,NULL,NULL,0,NULL,'{"call":{"signature":"eaeb0f0edcc4aecbb11b240c-1","may_reuse":true}}',NULL,'["","","","4f53cda18c2baa0c0354bb5f9a3ecbe5"]',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,19,'root');
+INSERT INTO "tasks" VALUES('ry7p6cvhr3yrs800',2,0,'square[1]','job','job?slocal~78ff','squares','{"argv":["squares:square"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","function":"squares:square","fingerprint":"9480037647cd9157dec1ea35f38ed32765c011918a625866bc0168c54000e2bc","gets_upstream":true,"python":"@PYTHON@","kwargs":{"n":{"$type":"result","value":3}}}',0,'{"allow_failure":true,"is_call":true,"group":"square"}','["square"]',4,1,253370764800000000,0,'succeeded',0,5,-1.0,1767614448223156,1767614442807743,NULL,1,0,0,'job-laptop','cvhr3qzzh4r151gk',1767614448223156,1767614448331974,1767614448753649,NULL,NULL,0,'9','default',NULL,NULL,NULL,NULL,0,NULL,'{"call":{"signature":"a1a22b62592fb01d6a2b296a-1","may_reuse":true}}',NULL,'["","","","4f53cda18c2baa0c0354bb5f9a3ecbe5"]',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,20,'root');
+INSERT INTO "tasks" VALUES('ry7p6cvhr3yrs800',3,0,'approve','wait','wait','squares','{"question":"Add them?"}',0,'{"allow_failure":true,"is_call":true,"approve":{}}','[]',4,1,253370764800000000,0,'deferred',0,5,-1.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,'Add them?',NULL,NULL,'default',NULL,NULL,NULL,NULL,0,'approval','{"call":{"signature":"1d7872483c4943cafd540e36-1"}}',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,23,'root');
+INSERT INTO "tasks" VALUES('m2h7scvhr410x500',0,0,'ship','job','job','approval','{"argv":["bash","-e","-u","-o","pipefail","-c","echo shipped"],"directory":"@PROJECT@","directory_inode":@INODE@}',0,'{"approve":{}}','[]',4,1,253370764800000000,0,'deferred',0,5,-1.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,'it is waiting for approval: warrener tasks approve',NULL,NULL,'default',NULL,NULL,NULL,NULL,0,'approval',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,25,'root');
+INSERT INTO "tasks" VALUES('7f9bncvhr41yx100',0,0,'flaky','job','job','retry','{"argv":["bash","-e","-u","-o","pipefail","-c","test \"$WARRENER_ATTEMPT\" = 2"],"directory":"@PROJECT@","directory_inode":@INODE@}',0,'{"retries":{"count":1,"delay":3600.0}}','[]',4,1,253370764800000000,0,'waiting',0,5,-1.0,1767614455729485,1767614455729485,1767618056851617,1,1,0,NULL,NULL,NULL,NULL,NULL,'exit','the command ended with exit code 1',1,NULL,'default',NULL,NULL,NULL,NULL,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,28,'root');
+CREATE TABLE upload_chunks (
+    project TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    start BIGINT NOT NULL,
+    checksum BIGINT NOT NULL,
+    content BLOB NOT NULL,
+    PRIMARY KEY (project, digest, start)
+);
+INSERT INTO "upload_chunks" VALUES('default','ef932ee0e12fcf3a468f6b2b7588767751798c26fbd63896be7ef32e11bfbc6e',0,3260758889,X'7B2266696E6765727072696E7473223A207B22223A202262373130366161626163323039646332346130643566316665313566646264303130636265363333386566333133633334383263636637366237643830306161222C2022737175617265733A616464223A202232656234393333343461663636613339646337363063316465313830616539383764313231326164363265636538363138323465323533326366313032626638222C2022737175617265733A737175617265223A202239343830303337363437636439313537646563316561333566333865643332373635633031313931386136323538363662633031363863353430303065326263222C2022737175617265733A73717561726573223A202262373130366161626163323039646332346130643566316665313566646264303130636265363333386566333133633334383263636637366237643830306161227D2C2022736F667477617265223A207B7D7D');
+INSERT INTO "upload_chunks" VALUES('default','39a2276dc0acc731152326ca78ab44c4e3366dd0136df6eb02498d8018dfa834',0,3266602548,X'7B22737175617265732E7079223A2022737175617265732E7079227D');
+INSERT INTO "upload_chunks" VALUES('default','31447a2d0e266cf4210f8a55a15ee3ce595522ad7487112de64d4299343b9c39',0,1757674450,X'66726F6D2077617272656E657220696D706F727420617070726F76652C207461736B2C20776F726B666C6F770A0A0A407461736B0A64656620737175617265286E3A20696E7429202D3E20696E743A0A2020202072657475726E206E202A206E0A0A0A407461736B0A64656620616464286E756D626572733A206C6973745B696E745D29202D3E20696E743A0A2020202072657475726E2073756D286E756D62657273290A0A0A40776F726B666C6F770A64656620737175617265732829202D3E20696E743A0A202020206E756D62657273203D207371756172652E6D6170285B322C20335D290A2020202072657475726E20616464286E756D626572732920696620617070726F76652822416464207468656D3F222920656C736520300A');
+INSERT INTO "upload_chunks" VALUES('default','6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82',0,3374369368,X'5B5B222E77617272656E65722F66756E6374696F6E732F2E636174616C6F672E6A736F6E222C2266696C65222C3432302C3934363638343830303030303030303030302C3336322C2265663933326565306531326663663361343638663662326237353838373637373531373938633236666264363338393662653765663332653131626662633665222C22222C22222C22222C2D312C66616C73652C22225D2C5B222E77617272656E65722F66756E6374696F6E732F2E6F726967696E732E6A736F6E222C2266696C65222C3432302C3934363638343830303030303030303030302C32382C2233396132323736646330616363373331313532333236636137386162343463346533333636646430313336646636656230323439386438303138646661383334222C22222C22222C22222C2D312C66616C73652C22225D2C5B222E77617272656E65722F66756E6374696F6E732F737175617265732E7079222C2266696C65222C3432302C3934363638343830303030303030303030302C3238372C2233313434376132643065323636636634323130663861353561313565653363653539353532326164373438373131326465363464343239393334336239633339222C22222C22222C22222C2D312C66616C73652C22225D5D');
+CREATE TABLE uploads (
+    project TEXT DEFAULT 'default' NOT NULL,
+    digest TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    size_bytes BIGINT NOT NULL,
+    used_at BIGINT NOT NULL,
+    received_bytes BIGINT NOT NULL,
+    is_verified BOOLEAN NOT NULL,
+    is_manifest BOOLEAN NOT NULL,
+    PRIMARY KEY (digest, project)
+);
+INSERT INTO "uploads" VALUES('default','ef932ee0e12fcf3a468f6b2b7588767751798c26fbd63896be7ef32e11bfbc6e','nrfzx59yf9crkvhz',362,1767571200000000,362,1,0);
+INSERT INTO "uploads" VALUES('default','39a2276dc0acc731152326ca78ab44c4e3366dd0136df6eb02498d8018dfa834','pfpc3x1ba53qyyr8',28,1767571200000000,28,1,0);
+INSERT INTO "uploads" VALUES('default','31447a2d0e266cf4210f8a55a15ee3ce595522ad7487112de64d4299343b9c39','9vekq89g16ezn93b',287,1767571200000000,287,1,0);
+INSERT INTO "uploads" VALUES('default','6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82','1pfmk0yc60eaq4bt',477,1767571200000000,477,1,1);
+CREATE TABLE usage (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    usage TEXT,
+    progress TEXT,
+    PRIMARY KEY (run, n, attempt)
+);
+INSERT INTO "usage" VALUES('chw7wcvhr3va1700',5,1,'{"memory_bytes":8167424,"cpu_s":0.007,"run_s":0.019,"read_bytes":0,"written_bytes":4096}',NULL);
+INSERT INTO "usage" VALUES('chw7wcvhr3va1700',6,1,'{"memory_bytes":8167424,"cpu_s":0.008,"run_s":0.023,"read_bytes":0,"written_bytes":4096}',NULL);
+INSERT INTO "usage" VALUES('ry7p6cvhr3yrs800',1,1,'{"memory_bytes":14585856,"cpu_s":0.01,"run_s":0.041,"read_bytes":0,"written_bytes":4096}',NULL);
+INSERT INTO "usage" VALUES('ry7p6cvhr3yrs800',2,1,'{"memory_bytes":14733312,"cpu_s":0.009,"run_s":0.017,"read_bytes":0,"written_bytes":8192}',NULL);
+INSERT INTO "usage" VALUES('7f9bncvhr41yx100',0,1,'{"memory_bytes":8159232,"cpu_s":0.005,"run_s":0.013,"read_bytes":0,"written_bytes":0}',NULL);
+CREATE TABLE users (
+    name TEXT NOT NULL,
+    created_at BIGINT NOT NULL,
+    is_admin BOOLEAN NOT NULL,
+    is_service_account BOOLEAN NOT NULL,
+    can_impersonate BOOLEAN NOT NULL,
+    is_disabled BOOLEAN NOT NULL,
+    oidc_issuer TEXT,
+    oidc_subject TEXT,
+    oidc_groups TEXT NOT NULL,
+    groups_expire_at BIGINT,
+    default_project TEXT,
+    PRIMARY KEY (name)
+);
+CREATE TABLE versions (
+    "offset" BIGINT NOT NULL,
+    topic TEXT NOT NULL,
+    partition TEXT NOT NULL,
+    version BIGINT NOT NULL,
+    state TEXT NOT NULL,
+    checks TEXT NOT NULL,
+    reached BIGINT NOT NULL,
+    digest TEXT NOT NULL,
+    uri TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    "key" TEXT,
+    run TEXT,
+    root TEXT,
+    task TEXT,
+    attempt BIGINT,
+    reason TEXT NOT NULL,
+    PRIMARY KEY ("offset")
+);
+CREATE TABLE waits (
+    name TEXT NOT NULL,
+    run TEXT NOT NULL,
+    n BIGINT NOT NULL,
+    root TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    ticket TEXT NOT NULL,
+    conditions TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    due_at BIGINT,
+    progress TEXT NOT NULL,
+    interests TEXT NOT NULL,
+    message TEXT NOT NULL,
+    is_open BOOLEAN NOT NULL,
+    is_stuck BOOLEAN NOT NULL,
+    owner TEXT NOT NULL,
+    leader TEXT,
+    followers TEXT NOT NULL,
+    PRIMARY KEY (name)
+);
+INSERT INTO "waits" VALUES('chw7wcvhr3va1700/5/cache','chw7wcvhr3va1700',5,'chw7wcvhr3va1700','default','hbbmzzftdrp0q5zs','[{"type":"cache","key":"86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c","task_id":"4ead6013af580eab797e71f89a0e6535","parts":{"command":"1700f8aa11fb792fe7db2257d198315f","declared outputs":"1343b17252287d3953e59a5aebd5d384","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/a.txt":"e0ab2ca1"},"force":false,"workflow":"words","task":"count[a]","queue_digest":"742871a67e3761666cf77f902e82bcda","handovers":0}]',1767614433201135,NULL,'[{"counted":"executed"}]','[]','cache miss (no earlier result); the key is 86a9f8cc5901d891b137561932d32743614a1b0d8fc8b4d394db86badaef4c8c',0,0,'root',NULL,'');
+INSERT INTO "waits" VALUES('chw7wcvhr3va1700/6/cache','chw7wcvhr3va1700',6,'chw7wcvhr3va1700','default','rfqdna15fm715gpd','[{"type":"cache","key":"9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960","task_id":"ba944cb17412a141b01e014a51f50654","parts":{"command":"dffac05d09ff183b263538acc5059762","declared outputs":"e4bfad7d35f4b4ab7e38797e7f4571d2","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/b.txt":"6da2ec43"},"force":false,"workflow":"words","task":"count[b]","queue_digest":"742871a67e3761666cf77f902e82bcda","handovers":0}]',1767614433201135,NULL,'[{"counted":"executed"}]','[]','cache miss (no earlier result); the key is 9e2b8a9e2e1613aca23071b3074c08da770e890b7cf5f0b48dcf4523e837a960',0,0,'root',NULL,'');
+CREATE TABLE wakeups (
+    id INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    run TEXT NOT NULL,
+    n BIGINT NOT NULL,
+    ticket TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    message TEXT NOT NULL,
+    value TEXT NOT NULL,
+    followers TEXT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE worker_crashes (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    worker TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    PRIMARY KEY (run, n, attempt)
+);
+CREATE TABLE workers (
+    name TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    apps TEXT NOT NULL,
+    site TEXT NOT NULL,
+    host TEXT NOT NULL,
+    member TEXT,
+    state TEXT NOT NULL,
+    target_error TEXT NOT NULL,
+    slots INTEGER NOT NULL,
+    free INTEGER NOT NULL,
+    withheld INTEGER NOT NULL,
+    slot_limit INTEGER,
+    attempts INTEGER NOT NULL,
+    load DOUBLE NOT NULL,
+    speed DOUBLE NOT NULL,
+    disk_free_mib BIGINT,
+    detached_jobs BOOLEAN NOT NULL,
+    attributes TEXT,
+    dedicated TEXT NOT NULL,
+    standby_hosts TEXT NOT NULL,
+    cached TEXT NOT NULL,
+    last_heartbeat_at BIGINT NOT NULL,
+    site_dir_id TEXT NOT NULL,
+    PRIMARY KEY (name)
+);
+INSERT INTO "workers" VALUES('env-laptop','cvhr3q72c537v7tn','env','[]','local','laptop',NULL,'leaving','',4,4,0,NULL,0,2.2099609375,1.0,53628,0,'{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":[],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.2.0","build":""}','[]','[]','{}',1767614457049588,'019b8e0780be9f8a78ff');
+INSERT INTO "workers" VALUES('stage-laptop','cvhr3q73bvbyr6mm','stage','[]','local','laptop',NULL,'leaving','',4,4,0,NULL,0,2.2099609375,1.0,53628,0,'{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":[],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.2.0","build":""}','[]','[]','{}',1767614457060368,'019b8e0780be9f8a78ff');
+INSERT INTO "workers" VALUES('job-laptop','cvhr3qzzh4r151gk','job','[]','local','laptop',NULL,'leaving','',4,4,0,NULL,1,2.2099609375,1.0,53628,0,'{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":["local"],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.2.0","build":""}','[]','[]','{}',1767614457082552,'019b8e0780be9f8a78ff');
+CREATE TABLE workflow_states (
+    project TEXT DEFAULT 'default' NOT NULL,
+    workflow TEXT NOT NULL,
+    holder TEXT NOT NULL,
+    value TEXT NOT NULL,
+    PRIMARY KEY (project, workflow)
+);
+CREATE TABLE workflows (
+    digest TEXT NOT NULL,
+    definition TEXT NOT NULL,
+    package TEXT,
+    "plan" TEXT,
+    is_selection BOOLEAN NOT NULL,
+    PRIMARY KEY (digest)
+);
+INSERT INTO "workflows" VALUES('992b044681b0bfa7a04edd8fe5fb4e9677f36b981f669ead2885bcd53b658b40','{"workflow":"nightly","schedule":{"cron":"0 3 * * *","until":"2026-01-07","misfire":"all"},"tasks":{"report":{"inputs":"texts/a.txt","shell":"grep two {{ inputs }}"}},"directory":"@PROJECT@","directory_inode":@INODE@,"source_paths":["texts/a.txt"]}',NULL,'06dcd136a6f73274a686ff63f5b6bbeb618666de9ac3c501460053a82720435d [{"name":"nightly","version":"","digest":"992b044681b0bfa7a04edd8fe5fb4e9677f36b981f669ead2885bcd53b658b40","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":[],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"inputs\":[\"texts/a.txt\"],\"shell\":\"grep two {{ inputs }}\",\"file_layout\":{\"inputs\":0},\"needs_directory\":true,\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"references":{"names":["inputs"]}}],"policies":["{}"],"rows":[{"name":"report"}]}},{}]',0);
+INSERT INTO "workflows" VALUES('6516caac73fabe03cc8220ed4daff62a9201f6a9a104114755b02e29f8e0ff48','{"workflow":"words","publish":["total.txt"],"tasks":{"count":{"for_each":"texts/{name}.txt","inputs":"texts/{{ name }}.txt","outputs":"counts/{{ name }}.txt","shell":"wc -w < {{ inputs }} > {{ outputs }}"},"total":{"inputs":"counts/*.txt","outputs":"total.txt","shell":"[ \"$WARRENER_ATTEMPT\" -gt 1 ] || while [ -d \"$PWD\" ]; do sleep 1; done\nawk ''{n += $1} END {print n}'' {{ inputs }} > {{ outputs }}\n"}},"directory":"@PROJECT@","directory_inode":@INODE@,"source_paths":["texts/*.txt"]}',NULL,'db3989fa38f0727ef8bcc0d6cbdc579092a224aeda4ac74d2a531faaa113ced8 [{"name":"words","version":"","digest":"6516caac73fabe03cc8220ed4daff62a9201f6a9a104114755b02e29f8e0ff48","finally_count":null,"on_failure":null,"groups":{},"total_task_count":3,"classes":[],"unbounded_groups":[],"_uncached_tasks":["total"],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"inputs\":[\"texts/{{ name }}.txt\"],\"outputs\":[\"counts/{{ name }}.txt\"],\"shell\":\"wc -w < {{ inputs }} > {{ outputs }}\",\"file_layout\":{\"inputs\":0,\"outputs\":0},\"needs_directory\":true,\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"results_dir\":\"results\"}","is_unresolved":true,"priority":4,"slots":1,"references":{"names":["inputs","name","outputs"]},"for_each":[{"as":"name","source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt"},"outputs":["counts/{{ name }}.txt"],"keys":["name"]},{},false],"data":{"item_data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}}}},{"kind":"job","task_queue":"job","spec":"{\"inputs\":[\"counts/*.txt\"],\"outputs\":[\"total.txt\"],\"shell\":\"[ \\\"$WARRENER_ATTEMPT\\\" -gt 1 ] || while [ -d \\\"$PWD\\\" ]; do sleep 1; done\\nawk ''{n += $1} END {print n}'' {{ inputs }} > {{ outputs }}\\n\",\"file_layout\":{\"inputs\":0,\"outputs\":0},\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"results_dir\":\"results\",\"produced\":[\"counts/*.txt\"],\"companion_outputs\":[\"counts/*.txt\"]}","priority":4,"slots":1,"references":{"names":["inputs","outputs"]}},{"kind":"stage","task_queue":"stage","spec":"{\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"publish\":{\"files\":[\"total.txt\"]}}","slots":1,"is_constant":true}],"policies":["{\"uses_events\":true}","{}","{\"join\":\"none_failed\"}"],"rows":[{"name":"count"},{"name":"total","shared":1,"policy":1,"needs":[0],"uncached_reason":"it uses WARRENER_ATTEMPT","file_needs":[0],"inferred_needs":[0]},{"name":"warrener.publish","shared":2,"policy":2,"needs":[1],"file_needs":[1],"inferred_needs":[1]}]}},{}]',0);
+INSERT INTO "workflows" VALUES('1442b0d6a3ee0abb849ee415409339fb61d4fc3092855ef231152206f59a9e0b','{"workflow":"squares","code":{"digest":"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82","python":"@PYTHON@"},"tasks":{"workflow":{"is_driver":true,"target":"local","cache":false,"expected_duration":0.1,"retries":{"count":3,"delay":0,"on":["exit"]},"function":"squares:squares","kwargs":{}}},"directory":"@PROJECT@","directory_inode":@INODE@}','6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82','54046bb1abd7a93387b7f2da450c3f74ed0d7cd23483eb88cc9046d7f3f3f36d [{"name":"squares","version":"","digest":"1442b0d6a3ee0abb849ee415409339fb61d4fc3092855ef231152206f59a9e0b","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":["workflow"],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"argv\":[\"squares:squares\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"code\":\"6dd8ef52393fe1868e3325c6648c43fc90bb684fc413e92506c5920003415c82\",\"function\":\"squares:squares\",\"is_driver\":true,\"python\":\"@PYTHON@\",\"target\":\"local\"}","priority":4,"slots":1,"explicit_fields":["retries"],"is_constant":true}],"policies":["{\"expected_duration_s\":0.1,\"retries\":{\"count\":3,\"delay\":0.0,\"on\":[\"exit\"]},\"is_driver\":true}"],"rows":[{"name":"workflow","uncached_reason":"it has cache: false"}]}},{}]',0);
+INSERT INTO "workflows" VALUES('aef1707489a4d735fd4e2d9ecafb9be09f142a845cba87669e9114c072f89e5f','{"workflow":"approval","tasks":{"ship":{"approve":{},"shell":"echo shipped"}},"directory":"@PROJECT@","directory_inode":@INODE@}',NULL,'e67885d424b40589ed33dc72739f44607b355b5284f9ee6e286b83bb7a787d43 [{"name":"approval","version":"","digest":"aef1707489a4d735fd4e2d9ecafb9be09f142a845cba87669e9114c072f89e5f","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":[],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"argv\":[\"bash\",\"-e\",\"-u\",\"-o\",\"pipefail\",\"-c\",\"echo shipped\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"is_constant":true}],"policies":["{\"approve\":{}}"],"rows":[{"name":"ship"}]}},{}]',0);
+INSERT INTO "workflows" VALUES('3aa9144f0f238e1f37ee1a5f06fd140920248e2104aebfd46ba356259c1cb16c','{"workflow":"retry","tasks":{"flaky":{"retries":{"count":1,"delay":"1h"},"shell":"test \"$WARRENER_ATTEMPT\" = 2"}},"directory":"@PROJECT@","directory_inode":@INODE@}',NULL,'e1b75e8bba409905d234157f716664ce48c30e8b55d116c8d4f51ad16c683f85 [{"name":"retry","version":"","digest":"3aa9144f0f238e1f37ee1a5f06fd140920248e2104aebfd46ba356259c1cb16c","finally_count":null,"on_failure":null,"groups":{},"total_task_count":1,"classes":[],"unbounded_groups":[],"_uncached_tasks":[],"limits":[],"params":{},"concurrency":null,"children":[],"tasks":{"shared":[{"kind":"job","task_queue":"job","spec":"{\"argv\":[\"bash\",\"-e\",\"-u\",\"-o\",\"pipefail\",\"-c\",\"test \\\"$WARRENER_ATTEMPT\\\" = 2\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"explicit_fields":["retries"],"is_constant":true}],"policies":["{\"retries\":{\"count\":1,\"delay\":3600.0}}"],"rows":[{"name":"flaky"}]}},{}]',0);
+CREATE INDEX workflows_package ON workflows (package) WHERE package IS NOT NULL;
+CREATE INDEX uploads_used_at ON uploads (used_at);
+CREATE INDEX runs_accepted ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE state = 'accepted' AND blocked IS NOT TRUE;
+CREATE INDEX runs_cancelled ON runs (finished_at, id) WHERE state = 'cancelled';
+CREATE INDEX runs_children ON runs (parent, parent_n) WHERE parent IS NOT NULL;
+CREATE INDEX runs_concurrent ON runs (concurrency, blocked, accepted_at, id) WHERE concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL);
+CREATE INDEX runs_created ON runs ((substr(id, 6) || substr(id, 1, 5)));
+CREATE INDEX runs_expires_at ON runs (expires_at) WHERE expires_at IS NOT NULL;
+CREATE INDEX runs_failed ON runs (finished_at, id) WHERE state = 'failed';
+CREATE INDEX runs_finished ON runs (shard, finished_at, id) WHERE finished_at IS NOT NULL;
+CREATE INDEX runs_inheriting ON runs (id) WHERE origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL);
+CREATE INDEX runs_not_before ON runs (not_before) WHERE not_before IS NOT NULL;
+CREATE INDEX runs_open ON runs (accepted_at, id) WHERE finished_at IS NULL;
+CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL);
+CREATE INDEX runs_owner ON runs ((owner || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX runs_paused ON runs (shard) WHERE paused_at IS NOT NULL;
+CREATE INDEX runs_project ON runs ((project || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL);
+CREATE INDEX runs_times ON runs (workflow, logical_time, accepted_at);
+CREATE INDEX runs_with_site ON runs (shard) WHERE finished_at IS NULL AND site IS NOT NULL;
+CREATE INDEX runs_workflow ON runs ((workflow || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX tasks_ageing ON tasks ((ready_at - CAST(priority + level AS BIGINT) * 600000000)) WHERE state = 'ready' AND level > 0 AND priority + level > 7;
+CREATE INDEX tasks_delayed ON tasks (run, due_at) WHERE (state = 'deferred' OR (state = 'waiting' AND due_at IS NOT NULL));
+CREATE INDEX tasks_due ON tasks (due_at) WHERE due_at IS NOT NULL;
+CREATE INDEX tasks_failed ON tasks (finished_at) WHERE state = 'failed';
+CREATE INDEX tasks_held ON tasks (run, groups, n) WHERE state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL;
+CREATE INDEX tasks_in_flight ON tasks (shard) WHERE state IN ('dispatched', 'queued', 'running', 'suspended', 'unreachable', 'cancelling');
+CREATE INDEX tasks_late ON tasks (deadline_at) WHERE deadline_at < 253370764800000000 AND finished_at IS NULL;
+CREATE INDEX tasks_ready ON tasks (shard, scheduling_key, level, deadline_at, queued_at, minus_path_s, ready_at, (substr(run, 6) || substr(run, 1, 5)), n) WHERE state = 'ready';
+CREATE INDEX tasks_unsuccessful ON tasks (run, state, cause) WHERE finished_at IS NOT NULL AND state <> 'succeeded';
+CREATE INDEX run_annotations_tag ON run_annotations (text, (substr(run, 6) || substr(run, 1, 5))) WHERE n > 0;
+CREATE INDEX maps_open ON maps (shard) WHERE is_open;
+CREATE INDEX attempts_ended ON attempts (ended_at);
+CREATE INDEX run_times_at ON run_times (at);
+CREATE INDEX resource_suggestions_day ON resource_suggestions (day);
+CREATE UNIQUE INDEX users_oidc ON users (oidc_issuer, oidc_subject);
+CREATE UNIQUE INDEX api_tokens_digest ON api_tokens (digest);
+CREATE INDEX api_tokens_user ON api_tokens (user);
+CREATE INDEX project_members_name ON project_members (kind, name);
+CREATE INDEX login_codes_expires_at ON login_codes (expires_at);
+CREATE INDEX worker_crashes_instance_id ON worker_crashes (instance_id);
+CREATE INDEX worker_crashes_shard ON worker_crashes (shard);
+CREATE INDEX inbox_at ON inbox (at);
+CREATE INDEX run_commands_grants ON run_commands (id) WHERE action = 'admit';
+CREATE INDEX run_commands_run ON run_commands (run, id);
+CREATE INDEX run_commands_shard ON run_commands (shard, id) WHERE deferred IS NOT TRUE;
+CREATE INDEX audit_entries_run ON audit_entries (run);
+CREATE INDEX audit_events_at ON audit_events (at);
+CREATE INDEX audit_events_project ON audit_events (project, id);
+CREATE INDEX audit_events_user ON audit_events (user, id);
+CREATE INDEX stale_reports_run ON stale_reports (run, n);
+CREATE INDEX alerts_incident ON alerts (incident, id);
+CREATE INDEX alerts_open ON alerts (id) WHERE resolved_at IS NULL AND acked_at IS NULL;
+CREATE INDEX alerts_unprocessed ON alerts (id) WHERE processed_at IS NULL;
+CREATE INDEX notifications_group ON notifications (destination, "group", id);
+CREATE INDEX notifications_waiting ON notifications (next_try_at) WHERE ended_at IS NULL;
+CREATE INDEX deployed_digest ON deployed (digest);
+CREATE INDEX schedules_due ON schedules (due_at) WHERE due_at IS NOT NULL;
+CREATE INDEX occurrences_at ON occurrences (at);
+CREATE INDEX occurrences_waiting ON occurrences (schedule, logical_time) WHERE state = 'waiting';
+CREATE INDEX run_outcomes_times ON run_outcomes (workflow, time, run);
+CREATE INDEX backfills_schedule ON backfills (schedule, finished_at);
+CREATE INDEX entries_due_at ON entries (due_at);
+CREATE INDEX entries_key_topic_offset ON entries ("key", topic, "offset");
+CREATE INDEX entries_topic_offset ON entries (topic, "offset");
+CREATE INDEX datasets_due_at ON datasets (due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX versions_key ON versions ("key") WHERE "key" IS NOT NULL;
+CREATE INDEX versions_root ON versions (root) WHERE "root" IS NOT NULL;
+CREATE INDEX versions_topic_offset ON versions (topic, "offset");
+CREATE INDEX versions_topic_partition_offset ON versions (topic, partition, "offset");
+CREATE INDEX reads_offset ON reads ("offset");
+CREATE INDEX links_topic_role ON links (topic, role);
+CREATE INDEX consumers_due_at ON consumers (due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX deliveries_consumer_outcome_offset ON deliveries (consumer, outcome, "offset");
+CREATE INDEX deliveries_key ON deliveries ("key") WHERE "key" IS NOT NULL;
+CREATE INDEX deliveries_offset ON deliveries ("offset");
+CREATE INDEX pending_batches_consumer_due_at ON pending_batches (consumer, due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX waits_due_at ON waits (due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX waits_run ON waits (run);
+CREATE INDEX interests_wait ON interests (wait);
+CREATE INDEX results_due_at ON results (due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX results_holder_run ON results (holder_run) WHERE "holder_run" IS NOT NULL;
+CREATE INDEX results_root ON results (root);
+CREATE INDEX results_task_id_used_at ON results (task_id, used_at);
+COMMIT;
