@@ -13,8 +13,7 @@ from pydantic import BaseModel, ConfigDict
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-CURRENT_PAGES = [ROOT / "README.md", *sorted(set(DOCS.rglob("*.md")) - set(DOCS.glob("decisions/*")))]
-"""The pages that describe Warrener as it is. Decision records describe it as it was."""
+CURRENT_PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
 
 _BLOCK = re.compile(r"^(?:<!-- test:((?:(?!-->).)*)-->\n+)?```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
