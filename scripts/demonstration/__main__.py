@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
 import subprocess
 import sys
@@ -37,9 +36,6 @@ def _run_with_slurm(command: Sequence[str], directory: Path) -> int:
     directory.chmod(0o755)  # The jobs run under another account.
     account, slurm = get_ordinary_account(), SlurmServer(directory)
     home = account.make_directory()
-    # The cluster builds the job's environment, so it needs this machine's way to the package index.
-    names = [name for name in os.environ if re.fullmatch(r"PIP_(.*INDEX_URL|CERT)|SSL_CERT_\w+|(?i:\w+_proxy)", name)]
-    (home / ".profile").write_text("".join(f"export {name}={shlex.quote(os.environ[name])}\n" for name in names))
     print("Starting a private Slurm cluster, and an SSH server for its login node")
     with ExitStack() as servers:
         servers.callback(slurm.stop)

@@ -69,6 +69,15 @@ def test_variant_calling_reruns_only_the_jobs_that_a_change_affects(tmp_path: Pa
 # ── the other examples ──────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow  # It downloads its data.
+def test_seattle_weather_repeats_only_the_year_that_has_changed(tmp_path: Path) -> None:
+    with copy_example("seattle-weather", tmp_path) as example:
+        for command in ("python prepare.py", "warrener run", "cat", "sed", "warrener run"):
+            example.run(command)
+        assert list_executed(example) == {"split", "yearly[2015]", "monthly[2015]", "table", "plot"}
+    assert (example.directory / "results/months.svg").read_text().count("<polyline") == 8
+
+
 @pytest.mark.slow
 def test_daily_etl_loads_each_row_once_and_keeps_its_watermark_after_a_failure(tmp_path: Path) -> None:
     with copy_example("daily-etl", tmp_path) as example:
