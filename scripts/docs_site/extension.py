@@ -1,11 +1,12 @@
 """A Sphinx extension that makes a site from pages that are written for GitHub.
 
-It derives the navigation from the links in each README.md, fills in the generated references, and adds a page for each
-file outside docs/ that a page links to.
+It derives the navigation from the links and headings in each README.md, fills in the generated references, renders
+Mermaid diagrams, and adds a page for each file outside docs/ that a page links to.
 """
 
 from __future__ import annotations
 
+import hashlib
 import html
 import os
 import re
@@ -14,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import mermaidx
 from docutils import nodes
 from sphinx.application import Sphinx
 from sphinx.util import logging
@@ -44,18 +46,30 @@ def setup(app: Sphinx) -> None:
     app.connect("source-read", _prepare_page)
     app.connect("doctree-resolved", lambda app, tree, name: linked_files.update(_resolve_file_links(app, tree, name)))
     app.connect("html-collect-pages", lambda app: _iter_file_pages(app, linked_files))
+    app.connect("html-page-context", _add_sidebar_groups, priority=900)  # The theme builds the sidebar before this.
     app.connect("autodoc-process-docstring", _protect_colons, priority=0)
     app.connect("build-finished", _write_index)
 
 
-def _prepare_page(_app: Sphinx, name: str, source: list[str]) -> None:
+def _prepare_page(app: Sphinx, name: str, source: list[str]) -> None:
     page, text = DOCS / f"{name}.md", source[0]
     if name in _REFERENCES:
         text = text[: text.index(_GENERATED_MARKER)] + _REFERENCES[name]()
     if page.name == "README.md":
         text = _add_navigation(page, text)
-    text = _MERMAID.sub(r"<details><summary>Diagram in Mermaid syntax</summary>\n\n```\n\1```\n\n</details>", text)
+    text = _MERMAID.sub(lambda block: _render_diagram(app, name, block[1]), text)
     source[0] = _LINK.sub(lambda link: _mark_file_link(page, link), text)
+
+
+def _render_diagram(app: Sphinx, name: str, diagram: str) -> str:
+    """Write a Mermaid diagram as an SVG file, and return HTML that shows it on the page `name`, and links to it."""
+    svg = mermaidx.render(diagram).svg()
+    file = Path("_images", f"diagram-{hashlib.sha256(diagram.encode()).hexdigest()[:12]}.svg")
+    (app.outdir / file.parent).mkdir(parents=True, exist_ok=True)
+    (app.outdir / file).write_text(svg)
+    url = os.path.relpath(file, Path(name).parent)
+    width = re.findall(r"max-width: (\d+)", svg)[0]  # Otherwise a small diagram would be stretched across the page.
+    return f'<p><a href="{url}"><img src="{url}" width="{width}" alt="Diagram"></a></p>'
 
 
 def _add_navigation(index: Path, text: str) -> str:
@@ -64,10 +78,23 @@ def _add_navigation(index: Path, text: str) -> str:
     Sphinx warns about every page that is in no table of contents, so a page that its index omits fails the build.
     """
     labels = {link: label for label, link in _CHILD_LINK.findall(text) if link != index.name}
-    # A link's text is its label in the sidebar, unless it is only the number of a decision record.
-    children = [link if label[-1].isdigit() else f"{label} <{link}>" for link, label in labels.items()]
+    children = [f"{label} <{link}>" for link, label in labels.items()]
     title, _, body = text.partition("\n")
     return "\n".join([title, "", "```{toctree}", ":hidden:", *children, "```", body])
+
+
+def _add_sidebar_groups(app: Sphinx, name: str, _template: str, context: dict[str, Any], _tree: object) -> None:
+    """Insert each `##` heading of a section's index into the sidebar, before the first page that is listed below it.
+
+    Sphinx itself shows the captions of tables of contents only at the top level.
+    """
+    for index in DOCS.glob("*/README.md"):
+        for group in index.read_text().split("\n## ")[1:]:
+            if link := _CHILD_LINK.search(group):
+                url = app.builder.get_relative_uri(name, f"{index.parent.name}/{link[2].removesuffix('.md')}") or "#"
+                heading = f'<li class="sidebar-group">{html.escape(group.splitlines()[0])}</li>'
+                before_entry = rf'(?=<li [^>]*><a [^>]*href="{re.escape(url)}")'
+                context["furo_navigation_tree"] = re.sub(before_entry, heading, context["furo_navigation_tree"])
 
 
 def _mark_file_link(page: Path, link: re.Match[str]) -> str:

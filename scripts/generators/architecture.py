@@ -30,11 +30,12 @@ def render_diagram() -> str:
     """Return one diagram of the plug-ins, the services, the scheduler's layers, and the library's layers."""
     services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__init__.py").exists())
     plugins = sorted(path.parent.name for path in PLUGINS.glob("*/__init__.py") if path.parent.name != "testing")
-    lines = ["```mermaid", "flowchart TD"]
+    compact = '%%{init: {"flowchart": {"rankSpacing": 20, "nodeSpacing": 20, "padding": 6}}}%%'
+    lines = ["```mermaid", compact, "flowchart LR"]
     lines.append(f'    plugins["plug-ins: {" · ".join(plugins)}"]')
     lines.append(f'    services["services: {" · ".join(services)}"]')
     for name, container in (("scheduler", "warrener_services.scheduler"), ("library", "warrener")):
-        lines.append(f"    subgraph {name}")
+        lines += [f"    subgraph {name}", "        direction TB"]
         layers = [layer for layer in get_layers(container) if layer != ["__main__"]]
         for number, layer in enumerate(layers):
             lines.append(f'        {name}{number}["{" · ".join(layer)}"]')

@@ -69,6 +69,10 @@ def test_site_builds_without_warnings_and_is_complete(tmp_path: Path) -> None:
         "not in the sidebar"
     )
     assert list_undocumented(tmp_path) == []
+    groups = dict(re.findall(r'"sidebar-group">(.*?)</li>.*?href="(.*?)"', pages[tmp_path / "how-to/schedule.html"]))
+    assert (groups["Writing workflows"], groups["Automating"]) == ("process-each-file.html", "#")
+    [diagram] = re.findall(r'src="\.\./(_images/diagram-.*?)"', pages[tmp_path / "explanation/architecture.html"])
+    assert ">scheduler<" in (tmp_path / diagram).read_text()
 
 
 def test_link_check_finds_missing_pages_anchors_and_remote_resources(tmp_path: Path) -> None:
