@@ -182,12 +182,13 @@ def test_relative_links_resolve(page: Path) -> None:
     assert [link for link in _LINK.findall(page.read_text()) if not (page.parent / link).exists()] == []
 
 
-def test_paths_in_architecture_and_extending_pages_exist() -> None:
+def test_paths_in_pages_for_contributors_exist() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
-              "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
+              "gateway": "services/warrener_services/gateway", "services": "services/warrener_services",
+              "tests": "tests"}  # fmt: skip
     hypothetical = {"gateway/pages/", "warrener_services/"}
-    for page in ("explanation/architecture.md", "how-to/extending.md"):
-        named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
+    for page in ("explanation/architecture.md", "how-to/extending.md", "../CONTRIBUTING.md"):
+        named = re.findall(r"`(library|scheduler|gateway|services|tests)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
         paths = [ROOT / places[place] / rest for place, rest in named if rest not in hypothetical]
         assert paths
         assert [path for path in paths if not path.exists()] == []
@@ -199,7 +200,6 @@ def test_every_script_is_listed_in_readme() -> None:
     assert sorted(name for name in scripts if f"`{name}`" not in listed) == []
 
 
-def test_every_decision_record_is_listed_in_index() -> None:
-    index = (DOCS / "decisions/README.md").read_text()
-    for note in sorted((DOCS / "decisions").glob("[0-9]*.md")):
-        assert note.name in index
+def test_every_page_is_listed_in_the_index_of_its_section() -> None:
+    pages = [page for page in DOCS.glob("*/*.md") if page.name != "README.md"]
+    assert [page for page in pages if f"({page.name})" not in page.with_name("README.md").read_text()] == []
