@@ -29,9 +29,9 @@ MAIL_SERVER = """
 import ssl, threading
 from aiosmtpd import controller, handlers
 tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-tls.load_cert_chain("/root/mail.pem")
+tls.load_cert_chain("/srv/mail.pem")
 controller.Controller(
-    handlers.Mailbox("/root/mail"), "10.97.0.1", 587, tls_context=tls, auth_required=True, ready_timeout=60,
+    handlers.Mailbox("/srv/mail"), "10.97.0.1", 587, tls_context=tls, auth_required=True, ready_timeout=60,
     auth_callback=lambda _, user, password: (user, password) == (b"warrener", b"correct horse"),
 ).start()
 threading.Event().wait()
@@ -52,9 +52,9 @@ class Department:
         self.boot_server()
         pem = self._authority.issue_certificate("warrener.example.org", "mail.example.org").read_text()
         self.server.run("umask 077; tee /etc/ssl/warrener.pem | openssl pkey >/etc/ssl/private/warrener.key", pem)
-        self.server.run("umask 077; echo correct horse >mail-password")
-        self.laptop.run("cat >mail.pem", pem)
-        self.laptop.run(f"cat >mail.py; systemd-run {sys.executable} /root/mail.py", MAIL_SERVER)
+        self.server.run("umask 077; echo correct horse >/etc/mail-password")
+        self.laptop.run("cat >/srv/mail.pem", pem)
+        self.laptop.run(f"cat >/srv/mail.py; systemd-run {sys.executable} /srv/mail.py", MAIL_SERVER)
 
     def boot_server(self) -> None:
         booting = boot_host("big", "10.97.0.2", "postgresql", "rabbitmq-server", "nginx", "serf", router=self.laptop)
@@ -86,7 +86,7 @@ class Department:
         return self.run_as_bob(f"cat >job.yaml; warrener {command} job.yaml", json.dumps(workflow))
 
     def wait_for_mail(self, text: str) -> None:
-        mailbox = self.laptop.get_path("/root/mail/new")
+        mailbox = self.laptop.get_path("/srv/mail/new")
         wait_until_sync(
             lambda: "".join(map(Path.read_text, mailbox.iterdir())), lambda all_mail: text in all_mail, timeout_s=400
         )
@@ -184,7 +184,7 @@ def _check_recovery(department: Department) -> None:
     copy = shutil.copytree(backups[-1], department.laptop.get_path("/srv/backup"))
     department.server.power_off()
     department.boot_server()
-    shutil.copytree(copy, department.server.get_path("/root/backup"))
+    shutil.copytree(copy, department.server.get_path("/srv/backup"))
 
     department.follow("Recover from the loss of the server")
 
