@@ -375,9 +375,9 @@ class TaskQueries(BaseQueries):
         number, *era = self._connection.execute(select(*(subquery.scalar_subquery() for subquery in subqueries))).one()
         return TaskChangeCursor(number or 0, " ".join(map(str, (run, *era))))
 
-    def list_open(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return a run's tasks that are neither finished nor being cancelled."""
-        return self._select(_SELECT_SMALL.where(tasks.c.run == run, _IS_OPEN).limit(limit))
+    def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+        """Return a run's tasks that are neither finished nor being cancelled, optionally only those in `numbers`."""
+        return self._select(_SELECT_SMALL.where(_build_run_condition(run, numbers), _IS_OPEN).limit(limit))
 
     def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return a run's first tasks that are neither waiting nor finished."""
