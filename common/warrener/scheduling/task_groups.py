@@ -25,7 +25,7 @@ from typing import NamedTuple
 from pydantic import ConfigDict, TypeAdapter
 
 from warrener.core.task_kinds import MAP_GROUP_SUFFIX
-from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
+from warrener.scheduling.joins import ON_FAILED, ON_SKIPPED, ON_SUCCEEDED, EdgeCondition
 from warrener.scheduling.task_policy import TaskPolicy
 
 MAX_GROUPS = 60
@@ -44,7 +44,7 @@ _LEVEL_WIDTHS = (12, 6, 3, 1)
 _MERGED_LEVELS = 20
 """The number of groups of a run that has too many levels."""
 _MAX_REDUNDANT_EDGES = 40
-"""In a graph with more edges than this, the edges that are implied by longer paths are left out."""
+"""In a graph with more edges than this, even conditional edges are left out if longer paths imply them."""
 _MAX_COMMON_WORDS_CHARS = 24
 
 _NUMBER = re.compile(r"(?<![a-zA-Z0-9])(?=[a-f]*[0-9])[0-9a-f]{6,}(?![a-zA-Z0-9])|[0-9]+")
@@ -285,7 +285,8 @@ def _build_edges(
     first = final - {downstream for upstream, downstream in conditions if upstream in final}
     conditions |= {(upstream, downstream): ON_FINALLY for upstream in last for downstream in first}
     edges = [GroupEdge(*pair, condition) for pair, condition in sorted(conditions.items())]
-    return edges if len(edges) <= _MAX_REDUNDANT_EDGES else _remove_implied_edges(edges)
+    conditional = [edge for edge in edges if edge.condition.cases or edge.condition in (ON_FAILED, ON_SKIPPED)]
+    return sorted({*_remove_implied_edges(edges), *(conditional if len(edges) <= _MAX_REDUNDANT_EDGES else ())})
 
 
 def _remove_implied_edges(edges: Sequence[GroupEdge]) -> list[GroupEdge]:
