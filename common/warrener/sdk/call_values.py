@@ -17,8 +17,18 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
 
-from warrener.sdk.encoding import TAG, VALUE, SerializationError, get_digest, get_tag, iter_references, to_readable
+from warrener.sdk.encoding import (
+    TAG,
+    VALUE,
+    SerializationError,
+    get_digest,
+    get_tag,
+    iter_references,
+    strip_previews,
+    to_readable,
+)
 from warrener.sdk.futures import Future
+from warrener.sdk.previews import add_previews
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, UNLIMITED, Decoder, Encoder, Placeholder
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_tree, list_tree
 from warrener.sdk.task_fields import escape, iter_leaves
@@ -240,7 +250,7 @@ class CallValues:
                 encoded = self.encode_arguments({"result": result}, id, is_stored=True, is_inline=is_inline)
                 result = encoded["nodes"]["result"]
                 values.extend(encoded["values"])
-            return {TAG: "result", VALUE: result}
+            return {TAG: "result", VALUE: strip_previews(result)}
 
         nodes = _replace_tags(arguments["nodes"], fill)
         if not is_inline:
@@ -314,6 +324,7 @@ class CallValues:
             self.provide_path(path)
         self._store.written = encoded["values"]
         node = Encoder(self._store).shrink(self._attach_files(encoded["nodes"][""]), INLINE_BYTES)
+        add_previews(node, value)
         return {"result": node, "values": encoded["values"]}
 
     def encode_state(self, state: Mapping[str, Any]) -> Any:

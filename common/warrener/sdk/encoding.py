@@ -22,7 +22,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-TAG, VALUE = "$type", "value"
+TAG, VALUE, PREVIEW = "$type", "value", "preview"
 VALUES_DIR = ".values"
 """The directory of a task's outputs, or of a code package, that holds the stored values."""
 CONTENT_FILE = "value"
@@ -83,6 +83,15 @@ def hides_shared_files(node: Any) -> bool:
     return any(reference.get("has_shared") for reference in iter_references(node))
 
 
+def strip_previews(node: Any) -> Any:
+    """Return an encoded value without what `warrener.sdk.previews` has added."""
+    if isinstance(node, list):
+        return [strip_previews(item) for item in node]
+    if not isinstance(node, dict) or (tag := get_tag(node)) == "data":
+        return node
+    return {key: strip_previews(item) for key, item in node.items() if not (tag and key == PREVIEW)}
+
+
 def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
     """Return an encoded value as plain JSON, for commands and parameters.
 
@@ -120,11 +129,15 @@ def to_readable(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of 
         if isinstance(node, dict):
             return {key: to_readable(item) for key, item in node.items()}
         return [to_readable(item) for item in node] if isinstance(node, list) else node
+    if isinstance(preview := node.get(PREVIEW), dict):
+        return f"<{preview.get('title')!s:.100}>"
+    if (value_format := node.get("format", tag)) in ("npy", "pandas", "polars", "pyarrow"):
+        return "<an array>" if value_format == "npy" else "<a table>"
     if "pickle" in (tag, node.get("format")):
         return f"<{node.get('class')!s:.100}>"
     if tag == "stored":
         return f"<a list of {node['length']} items>" if "length" in node else "<a large value>"
-    if tag in _TRANSPARENT_TAGS | _SEQUENCE_TAGS | _OBJECT_TAGS | {"float"}:
+    if tag in _TRANSPARENT_TAGS | _SEQUENCE_TAGS | _OBJECT_TAGS | {"float", "result"}:
         return to_readable(node[VALUE])
     try:
         if tag not in _MAPPING_TAGS:

@@ -164,6 +164,10 @@ class FunctionCall:
             raise SerializationError(f"{self._location}: {error}") from None
         if request["is_strict"]:
             self._check_left_files(placed)
+        if isinstance(node, (list, dict)):
+            from warrener.sdk.previews import add_previews
+
+            add_previews(node, result, limit // 4)
         return {"result": node, "files": files}
 
     def _list_variables(self, function: Any) -> list[object]:

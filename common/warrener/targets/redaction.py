@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from warrener.core.json_utils import Json
+from warrener.sdk.encoding import strip_previews
 
 SECRET_IN_RESULT_MESSAGE = (
     "the result contains one of the task's secrets, so it cannot be stored; "  # noqa: S105
@@ -67,6 +68,9 @@ class SecretRedactor:
 
     def withhold_result(self, result: Json) -> Json:
         """Return a result that may leave the job's host. If it had to be redacted, `is_in_result` still rejects it."""
+        if self.redact_json(result) == result:
+            return result
+        result = strip_previews(result)  # A stored table may contain a secret, as any output file may.
         if (redacted := self.redact_json(result)) == result:
             return result
         return {**(redacted if isinstance(redacted, dict) else {}), _WITHHELD_KEY: True}

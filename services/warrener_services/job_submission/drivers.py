@@ -275,7 +275,7 @@ class DriverProcesses:
         """Turn the last message of a turn into its report, by storing the values and the manifests of its calls."""
         if "turn" not in reply:
             return {"position": 0, "has_run": False, "is_kept": False}
-        turn = reply["turn"]
+        turn = process.started.redactor.withhold_result(reply["turn"])
         if process.started.redactor.is_in_result(turn):
             raise TaskFailedError(FailureCause.REJECTED, SECRET_IN_RESULT_MESSAGE)
         if reply["missed"]:

@@ -80,7 +80,7 @@ def get_job_output(
     if status.exit_code != 0:
         _raise_failure(part or FailureCause.EXIT, _describe_exit(status.exit_code), status, stderr_tail)
     output = _read_output(reader, status)
-    if output != {"exit_code": 0} and redactor.is_in_result(output):
+    if output != {"exit_code": 0} and redactor.is_in_result(output := redactor.withhold_result(output)):
         raise TaskFailedError(FailureCause.REJECTED, SECRET_IN_RESULT_MESSAGE)
     return output
 

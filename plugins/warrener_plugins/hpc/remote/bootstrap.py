@@ -42,6 +42,7 @@ _SHIPPED_MODULES = {
         "maintenance/__init__.py",
         "maintenance/site_cleanup.py",
         "sdk/__init__.py",
+        "sdk/encoding.py",
         "sdk/file_access.py",
         "targets/*.py",
         "transfers/__init__.py",

@@ -1,0 +1,82 @@
+"""Describes the tables, arrays and objects in a result, so that the web UI can show them without decoding them.
+
+A preview is the entry `preview` of a tagged value. It has a `title`, and either `columns`, `types` and the first `rows`
+as text, or the `text` of an object. It is no part of the value: `strip_previews` removes it from arguments and cache
+keys.
+
+Text is omitted instead of being cut off, because the worker recognizes only whole secrets.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import Any
+
+from warrener.sdk.arrays import FORMATS
+from warrener.sdk.encoding import PREVIEW, VALUE, get_tag
+
+_MAX_ROWS, _MAX_COLUMNS, _MAX_CELL_CHARS = 10, 20, 200
+_MAX_PARTS = 20
+"""How many items of a container are examined."""
+
+
+def add_previews(node: Any, value: Any, max_bytes: int = 8 * 1024) -> int:
+    """Add previews of at most `max_bytes` in total to the encoded form of a value, and return the unused bytes."""
+    tag = get_tag(node)
+    with suppress(Exception):  # The value's classes can raise anything, which must not fail its task.
+        if tag == "stored" or tag in (*FORMATS, "pickle"):
+            preview = _describe(value)
+            while (size_bytes := len(json.dumps(preview))) > max_bytes:
+                preview["rows"].pop()
+            node[PREVIEW] = preview
+            return max_bytes - size_bytes
+        inner = node[VALUE] if tag else node
+        if tag == "dict":
+            inner, value = [item for _, item in inner], [*value.values()]
+        if isinstance(inner, (dict, list)) and tag != "file":
+            for key in [*inner][:_MAX_PARTS] if isinstance(inner, dict) else range(len(inner))[:_MAX_PARTS]:
+                part = getattr(value, key) if tag and isinstance(key, str) else value[key]
+                max_bytes = add_previews(inner[key], part, max_bytes)
+    return max_bytes
+
+
+def _describe(value: Any) -> dict[str, Any]:
+    package, title = type(value).__module__.partition(".")[0], type(value).__name__
+    if package in ("numpy", "pandas", "polars", "pyarrow") and hasattr(value, "shape"):
+        title += " of " + " \N{MULTIPLICATION SIGN} ".join(f"{length:,}" for length in value.shape)
+    elif isinstance(value, list):
+        title = f"a list of {len(value)} items"
+    elif isinstance(value, (str, bytes, dict, set, tuple)):
+        return {"title": f"{title} of length {len(value):,}"}
+    else:
+        text = repr(value)
+        is_useful = "..." not in text and " at 0x" not in text and "".join(text.split()).isprintable()
+        return {"title": title, "text": text if is_useful else ""}
+    columns, types, *rows = ([*map(_format_cell, row[:_MAX_COLUMNS])] for row in _read_head(value, package))
+    return {"title": title, "columns": columns, "types": types, "rows": rows}
+
+
+def _read_head(value: Any, package: str) -> list[Any]:
+    """Return the names of a table's columns, their types, and then its first rows."""
+    if package == "pandas":
+        head = (value.to_frame() if value.ndim == 1 else value).iloc[:_MAX_ROWS, :_MAX_COLUMNS]
+        if head.index.name is not None or head.index.dtype.kind != "i":
+            head = head.reset_index(allow_duplicates=True)
+        return [[*head.columns], [*head.dtypes], *head.itertuples(index=False, name=None)]
+    head = value[:_MAX_ROWS]
+    if package == "polars":
+        return [head.columns, head.dtypes, *head.rows()]
+    if package == "pyarrow":
+        return [head.column_names, head.schema.types, *([*row.values()] for row in head.to_pylist())]
+    if package == "numpy":
+        head = head[:, None] if head.ndim == 1 else head[:, :_MAX_COLUMNS]
+        return [range(head.shape[1]), [head.dtype] * head.shape[1], *head]
+    if all(isinstance(item, dict) for item in head):
+        return [columns := [*head[0]][:_MAX_COLUMNS], [], *([item.get(name) for name in columns] for item in head)]
+    return [["item"], [], *([item] for item in head)]
+
+
+def _format_cell(value: Any) -> str:
+    text = f"{value:.10g}" if isinstance(value, float) else str(value)
+    return text if len(text) <= _MAX_CELL_CHARS and text.isprintable() else f"<{len(text):,} characters>"
