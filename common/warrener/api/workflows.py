@@ -6,12 +6,12 @@ from typing import Annotated
 
 from pydantic import Field
 
-from warrener.api.base import AttributedRequest, ResponseList, ResponseModel
+from warrener.api.base import AttributedRequest, RequestModel, ResponseList, ResponseModel
 from warrener.api.runs import RunView
 from warrener.api.schedules import ScheduleDetailView, ScheduleView
 from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.json_utils import Json
-from warrener.messages.base import KeyText
+from warrener.messages.base import DigestText, KeyText
 
 
 class RecentRunView(ResponseModel):
@@ -96,6 +96,14 @@ class WorkflowDetailView(ResponseModel):
     )
 
 
+class ParamFile(RequestModel):
+    """A file that has been sent to `POST /uploads/chunks`."""
+
+    name: str = Field(max_length=200, pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]*$", description="Its name in the run.")
+    digest: DigestText
+    size_bytes: int = Field(ge=0, le=2**50)
+
+
 class StartRunRequest(AttributedRequest):
     """A request to start a run of a workflow that is deployed or has been run before."""
 
@@ -110,6 +118,9 @@ class StartRunRequest(AttributedRequest):
         max_length=1_000,
         description="Further values as text, which is parsed as for `-p NAME=VALUE`: "
         "a string is taken as it is, and any other type is YAML.",
+    )
+    param_files: dict[str, ParamFile] = Field(
+        default={}, max_length=100, description="Further parameters, which get the paths of these uploaded files."
     )
     copied_params: list[Annotated[str, Field(max_length=200)]] = Field(
         default=[],

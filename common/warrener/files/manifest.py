@@ -19,6 +19,8 @@ KEY_PATTERN = re.compile(r"[0-9a-f]{64}(?:-[0-9a-f]{16})?")
 NO_TASK = -1
 UPLOAD_STORE = "upload"
 """The `store` of the files that a client has uploaded with a workflow."""
+PARAM_FILES_DIR = ".uploads"
+"""The directory of an upload with the files that were given as the parameters of one run."""
 FUNCTIONS_DIR = ".warrener/functions"
 """The directory of an upload that has the modules of a Python workflow, by their import names."""
 EMPTY_DIGEST = hashlib.sha256().hexdigest()

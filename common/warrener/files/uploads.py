@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+import shutil
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import cache
@@ -193,6 +194,8 @@ def place_files(entries: Iterable[Entry], directory: Path, store: DirectoryStore
         except FileNotFoundError:
             lacking.append(entry)
         else:
+            if copy.stat().st_dev != path.parent.stat().st_dev:
+                copy = Path(shutil.move(copy, path.with_name(copy.name)))
             copy.replace(path)
     with suppress(OSError):
         os.utime(directory)  # The collector spares the directories that have just been used.

@@ -152,11 +152,13 @@ async def validate_scheduled_run(
     return await find_unplaceable_tasks(gateway, submission)
 
 
-async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRunRequest) -> SubmittedRun:
+async def trigger_run(
+    gateway: GatewayContext, name: str, request: TriggerRunRequest, changed: Json = None
+) -> SubmittedRun:
     """Start a run of a deployed workflow, with the current time as its logical time.
 
     The run is recorded in the schedule's history in the same transaction. It waits if the schedule's `overlap` policy
-    does not allow another active run.
+    does not allow another active run. `changed` replaces the deployed definition for this run.
     """
     deployed, now = (await gateway.read(lambda tx: get_deployment(tx, name))).deployed, gateway.clock.now()
     if (definition := await gateway.read(lambda tx: load_deployed_definition(tx, deployed))) is None:
@@ -165,7 +167,13 @@ async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRunReq
     # A user chooses the parameters, and must not run them with the quota and the cluster account of another.
     keeps_owner = current_access.get().caller.is_built_in
     submission = await _validate_run(
-        gateway, deployed, logical_time, request.params, keeps_owner=keeps_owner, workflow=definition, key=request.key
+        gateway,
+        deployed,
+        logical_time,
+        request.params,
+        keeps_owner=keeps_owner,
+        workflow=changed or definition,
+        key=request.key,
     )
     (run,) = submission.rows
     run.origin = SCHEDULE_ORIGIN  # Later occurrences then count this run as one of the schedule's runs.

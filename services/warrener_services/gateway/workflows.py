@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -52,6 +52,8 @@ _LISTED_RUNS, _EXAMINED_RUNS = 20, 100
 """How many of a workflow's latest runs are listed with it, and how many are examined for its definitions."""
 _UPCOMING_OCCURRENCES = 5
 _MAX_RETURNED_DEFINITION_CHARS = 256 * 1024
+_FileAttacher = Callable[[str, str, dict[str, Json]], Awaitable[tuple[str, dict[str, Json]]]]
+"""Takes a project, a definition as JSON and parameters, and returns the last two with the request's files."""
 
 
 class _DefinitionSummary(NamedTuple):
@@ -150,7 +152,13 @@ async def describe_workflow(
     )
 
 
-async def start_run(gateway: GatewayContext, project: str, name: str, request: StartRunRequest) -> SubmittedRun:
+async def start_run(
+    gateway: GatewayContext,
+    project: str,
+    name: str,
+    request: StartRunRequest,
+    attach_files: _FileAttacher | None = None,
+) -> SubmittedRun:
     """Start a run of a workflow with its deployed definition, or with that of an earlier run.
 
     Raises:
@@ -165,12 +173,15 @@ async def start_run(gateway: GatewayContext, project: str, name: str, request: S
         )
     params = await asyncio.to_thread(_parse_params, request, (await _get_summary(gateway, digest)).params)
     params = _get_copied_params(request, source.run) | params
+    definition = await gateway.read(lambda tx: _get_definition(tx, digest))
+    if attach_files:
+        definition, params = await attach_files(source.run.project if source.run else project, definition, params)
     if source.run is None:
+        changed = await asyncio.to_thread(json.loads, definition) if attach_files else None
         trigger = TriggerRunRequest(by=request.by, key=request.key, params=params)
-        return await trigger_run(gateway, build_schedule_name(project, name), trigger)
+        return await trigger_run(gateway, build_schedule_name(project, name), trigger, changed)
     owner = source.run.owner if current_access.get().caller.is_built_in else None
     fields = json.dumps({"owner": owner, "key": request.key, "params": params})
-    definition = await gateway.read(lambda tx: _get_definition(tx, digest))
     body = f'{{"workflow":{definition},{fields.removeprefix("{")}'  # This avoids parsing a large definition twice.
     return (await accept_submission(gateway, source.run.project, body.encode())).runs[0]
 

@@ -36,6 +36,7 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import (
     EMPTY_DIGEST,
     NO_TASK,
+    PARAM_FILES_DIR,
     Entry,
     FileView,
     Manifest,
@@ -45,6 +46,7 @@ from warrener.files.manifest import (
     overlay,
 )
 from warrener.files.run_files import RunFiles, SiteFiles, build_view
+from warrener.files.uploads import place_files
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
@@ -139,7 +141,8 @@ class _Batch:
         self.manifests |= await self.files.load_manifests({layer.manifest for layer in layers})
         for digest in {digest for digest in uploads if isinstance(digest, str)} - self.uploads.keys():
             try:
-                self.uploads[digest] = await self.files.load_upload(digest)
+                upload = self.uploads[digest] = await self.files.load_upload(digest)
+                await self.files.fetch(upload.manifest.select(PARAM_FILES_DIR) if upload else ())
             except (OSError, TaskFailedError) as error:
                 self.uploads[digest] = error
 
@@ -347,6 +350,8 @@ class JobFiles:
             manifests = (batch.manifests[layer.manifest] for layer in job.layers if layer.is_direct)
             direct |= {entry.task for found in manifests for entry in found.entries.values() if entry.tag}
         project_dir = self.get_project_dir(spec)
+        if project_dir and upload and (param_files := [e for e in upload.manifest.select(PARAM_FILES_DIR) if e.digest]):
+            place_files(param_files, project_dir, batch.files.local)
         resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
         inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
         outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None

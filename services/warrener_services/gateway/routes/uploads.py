@@ -27,16 +27,17 @@ from warrener.api.uploads import (
     MissingContentsResponse,
     UploadChunksRequest,
 )
+from warrener.api.workflows import ParamFile
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import new_token
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import DEFAULT_POOL
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.users import TokenScanner
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import UploadRow
-from warrener.files.manifest import Entry, InvalidManifestError, Manifest
+from warrener.files.manifest import PARAM_FILES_DIR, Entry, InvalidManifestError, Manifest
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
@@ -115,7 +116,7 @@ async def register_manifest(digest: ManifestParam, project: ProjectDep, gateway:
     `[path, "directory", mode, mtime_ns]` for each directory that has been uploaded completely.
     """
     async with gateway.manifest_check_lock:
-        row, manifest = await _read_manifest(gateway, project, digest)
+        row, manifest = await read_manifest(gateway, project, digest)
         files = [entry for entry in manifest if entry.kind == "file"]
 
         def register(tx: Transaction) -> None:
@@ -136,7 +137,34 @@ async def register_manifest(digest: ManifestParam, project: ProjectDep, gateway:
 async def get_manifest(digest: ManifestParam, project: ProjectDep, gateway: GatewayDep) -> list[list[Any]]:
     """Return the entries of an uploaded manifest."""
     async with gateway.manifest_check_lock:
-        return [[*entry[:6]] for entry in (await _read_manifest(gateway, project, digest))[1]]
+        return [[*entry[:6]] for entry in (await read_manifest(gateway, project, digest))[1]]
+
+
+async def attach_param_files(
+    gateway: GatewayContext, files: Mapping[str, ParamFile], project: str, text: str, params: dict[str, Json]
+) -> tuple[str, dict[str, Json]]:
+    """Return a definition whose upload also has some files, as JSON, and a run's parameters with their paths."""
+    definition = await asyncio.to_thread(json.loads, text)
+    code, mtime_ns = definition.get("code") or {}, int(gateway.clock.now().timestamp()) * 10**9
+    params = params | {name: f"{PARAM_FILES_DIR}/{file.digest[:16]}/{file.name}" for name, file in files.items()}
+    entries = [Entry(params[name], "file", 0o644, mtime_ns, one.size_bytes, one.digest) for name, one in files.items()]
+    async with gateway.manifest_check_lock:
+        for entry in (await read_manifest(gateway, project, code["digest"]))[1] if code else ():
+            # The definition of an earlier run also has the files of that run's parameters.
+            if not entry.path.startswith(f"{PARAM_FILES_DIR}/") or entry.path in params.values():
+                entries.append(entry)  # noqa: PERF401
+    data = await asyncio.to_thread(Manifest(entries).to_bytes)
+    digest = hashlib.sha256(data).hexdigest()
+    for start in range(0, len(data), CHUNK_BYTES):
+        content = data[start : start + CHUNK_BYTES]
+        chunk = ContentChunk.model_construct(digest=digest, size_bytes=len(data), start=start, content=content)
+        await upload_chunks(UploadChunksRequest(chunks=[chunk]), project, gateway)
+    await register_manifest(digest, project, gateway)
+    # With a directory in `code`, the paths of parameters stay relative, and jobs look for them in the upload.
+    code = {"directory": definition.get("directory") or f"/{PARAM_FILES_DIR}", **code, "digest": digest}
+    for body in (definition, *definition.get("workflows", {}).values()):
+        body["code"] = code
+    return await asyncio.to_thread(json.dumps, definition), params
 
 
 class DownloadRequest(RequestModel):
@@ -291,7 +319,8 @@ def _get_chunk(row: UploadRow, start: int, tx: Transaction) -> bytes | None:
     return tx.uploads.get_chunk(row, start)
 
 
-async def _read_manifest(gateway: GatewayContext, project: str, digest: str) -> tuple[UploadRow, Manifest]:
+async def read_manifest(gateway: GatewayContext, project: str, digest: str) -> tuple[UploadRow, Manifest]:
+    """Return an uploaded manifest. Raise `NotFoundError` if the project does not have it."""
     row = (await gateway.read(lambda tx: tx.uploads.list_contents(project, [digest]))).get(digest)
     if row is not None and row.size_bytes > MAX_MANIFEST_BYTES:
         raise InvalidRequestError(f"the manifest is larger than {MAX_MANIFEST_BYTES >> 20} MiB; upload fewer files")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Annotated
 
 from fastapi import Path, Query
@@ -16,6 +17,7 @@ from warrener.db.base import Transaction
 from warrener_services.gateway import workflows
 from warrener_services.gateway.audit import set_audit_workflow
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
+from warrener_services.gateway.routes.uploads import attach_param_files
 
 router = create_router(prefix="/workflows", tags=["workflows"])
 
@@ -65,7 +67,8 @@ async def start_run(
 
     The run belongs to the caller. Only for the built-in administrator, it gets the owner of its source.
     """
-    return await workflows.start_run(gateway, project, name, request)
+    attach_files = partial(attach_param_files, gateway, request.param_files) if request.param_files else None
+    return await workflows.start_run(gateway, project, name, request, attach_files)
 
 
 @router.get("/{name}/state", summary="Get the state of a Python workflow")
