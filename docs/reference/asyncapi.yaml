@@ -3550,6 +3550,10 @@ components:
           minimum: 0
           title: Start
           type: integer
+        is_preview:
+          default: false
+          title: Is Preview
+          type: boolean
         queries:
           default: []
           items:

@@ -76,7 +76,19 @@ def expect(permission: str, statuses: str, *requests: str | tuple[str, Any]) -> 
     return [Case(request, body, permission, by_caller) for request, body in pairs]
 
 
-RUN_VIEWS = ("graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details")
+RUN_VIEWS = (
+    "graph",
+    "timeline",
+    "tasks",
+    "results",
+    "grid",
+    "log",
+    "source",
+    "files",
+    "resources",
+    "children",
+    "details",
+)
 PAUSED_BY_ADMINS = (
     "workers/$worker", "hosts/$new_host", "sites/local", "targets/cluster", "circuits/target:cluster", "limits/shared",
     "workflows/idle", "classes/batch", "task-kinds/stage", "owners/idle", "projects/idle",
@@ -96,7 +108,8 @@ MATRIX = [
         "GET ~/runs/$verbose_run/tasks/work/logs/full", "GET ~/runs/$run/tasks/work/logs/combined",
         "GET ~/runs/$run/tasks/work/logs/text", "GET ~/archived-runs/$archived_run", "GET ~/backfills/$backfill",
         "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$archived_run",
-        *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert"),
+        *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert",
+        "GET /runs/$run/image?path=out.gif"),
     # These routes leave out the runs that they do not find.
     *expect("viewer object", "401 401 200 200 200 200 200 200 200 200 200",
         ("POST ~/runs/results", {"runs": ["$failed_run"]})),

@@ -14,8 +14,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import re
+import shutil
+import subprocess
 import sys
+import tempfile
 import textwrap
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatch
@@ -35,7 +39,7 @@ from tests.support.browser import (
 )
 from tests.support.sample_data.server import SampleOptions, SampleServer
 from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
-from tests.support.web_ui import connect_to_ui_server
+from tests.support.web_ui import connect_to_ui_server, start_ui_server
 
 _DEFAULT_DIRECTORY = Path(__file__).parents[2] / ".warrener"
 _RUN_NAME = re.compile(r"\{([\w-]+)\}")
@@ -46,7 +50,9 @@ PAGES = {
     "run-graph": "/runs/{running}",
     "run-timeline": "/runs/{succeeded}?view=timeline",
     "run-tasks": "/runs/{map}?view=tasks",
-    "run-outputs": "/runs/{succeeded}?view=outputs",
+    "run-results": "/runs/{map}?view=results",
+    "run-grid": "/runs/{map}?view=grid",
+    "run-log": "/runs/{failed}?view=log",
     "run-failed": "/runs/{failed}",
     "run-waiting": "/runs/{waits-for-limit}",
     "run-approval": "/runs/{waits-for-approval}",
@@ -57,6 +63,7 @@ PAGES = {
     "task-waiting": "/runs/{waits-for-worker}/tasks/predict",
     "workflows": "/workflows",
     "workflow": "/workflows/daily-sales",
+    "workflow-grid": "/workflows/daily-sales?view=grid",
     "workflow-backfills": "/workflows/daily-sales?view=backfills",
     "workflow-start": "/workflows/satellite-ingest/start",
     "workflow-backfill": "/workflows/daily-sales/backfill?from=2024-03-01&to=2024-03-31",
@@ -79,11 +86,15 @@ _DOCS_DIRECTORY = Path(__file__).parents[2] / "docs" / "images"
 _DOCS_WIDTH = 1280
 _DOCS_PICTURES: dict[str, tuple[Literal["light", "dark"], int]] = {
     "overview": ("light", 961),
-    "run-failed": ("light", 820),
     "run-timeline": ("light", 945),
-    "task-retried": ("dark", 760),
 }
 """The pages that the documentation shows, each with its theme and its height in pixels."""
+_EXAMPLE_PICTURES = {
+    "results": ("variant-calling", "./prepare.py && warrener run variants.yaml", "", 1010),
+    "grid": ("variant-calling", "sed -i 1,4d data/P1T_L2_2.fq && ! warrener run variants.yaml", "?view=grid", 790),
+    "map": ("parameter-sweep", "warrener run sweep.py", "?view=results&sort=-result", 660),
+}
+"""The pictures of the examples, each with its directory, its command, the view of its run, and its height."""
 
 
 def _parse_arguments() -> argparse.Namespace:
@@ -160,6 +171,26 @@ async def _capture_for_docs(page: Page, name: str) -> None:
     print(file)
 
 
+async def _capture_examples(directory: Path) -> None:
+    """Run the examples in a directory, and write their pictures. This needs bwa, samtools and bcftools."""
+    shutil.copytree(_DOCS_DIRECTORY.parents[1] / "examples", directory / "examples")
+    async with (
+        start_ui_server(directory / "state", trust_workflow_directories=True) as ui,
+        launch_browser() as browser,
+        open_page(browser, ui.url, BrowserProblems()) as page,
+    ):
+        await log_in(page, ui.client)
+        env = {**os.environ, "WARRENER_GATEWAY": ui.settings.listen_url}
+        for name, (example, command, query, height) in _EXAMPLE_PICTURES.items():
+            cwd = directory / "examples" / example
+            await asyncio.to_thread(subprocess.run, ["bash", "-c", command], cwd=cwd, env=env, check=True)
+            await page.set_viewport_size({"width": _DOCS_WIDTH, "height": height})
+            await page.goto(f"{ui.url}/runs/last{query}")
+            await page.locator('html:not(:has(file-preview:empty, #connection[data-state="connecting"]))').wait_for()
+            await page.evaluate("Promise.all([...document.images].map((image) => image.decode()))")
+            await page.screenshot(path=_DOCS_DIRECTORY / f"ui-{name}.png")
+
+
 async def _take_screenshots(server: SampleServer, arguments: argparse.Namespace) -> None:
     paths = select_pages([*_DOCS_PICTURES] if arguments.docs else arguments.pages, server.runs)
     problems = BrowserProblems()
@@ -193,6 +224,9 @@ def main() -> None:
         server.stop()
         return
     install_cleanup_signal_handlers()
+    if arguments.docs:
+        with tempfile.TemporaryDirectory() as directory:
+            asyncio.run(_capture_examples(Path(directory)))
     options = SampleOptions(hostile=arguments.hostile, large_runs=tuple(arguments.large))
     try:
         if arguments.rebuild:

@@ -254,7 +254,11 @@ async def _fill_project(site: TwoProjects, project: str, marker: str, user: str)
         workflow = {"workflow": name, "params": {"text": ""}, "tasks": tasks}
         return await site.submit(workflow, until, user, project, params={"text": marker}, tags=["common", marker])
 
-    work = {"argv": ["sh", "-c", f"echo {marker} | tee out.txt"], "outputs": ["out.txt"], "cache": True}
+    work = {
+        "argv": ["sh", "-c", f"echo {marker} | tee out.txt; echo GIF89a > out.gif"],
+        "outputs": ["out.txt", "out.gif"],
+        "cache": True,
+    }
     sleep = {"argv": ["sleep", "3600"], "limits": ["shared", f"table:{marker}"]}
     site.run_ids[project] = [
         await submit("nightly", {"work": work}, "succeeded"),

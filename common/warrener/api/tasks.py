@@ -30,13 +30,6 @@ class MapItemsView(ResponseModel):
     started_at: UtcDatetime | None = Field(default=None, description="When the first item in the list started.")
 
 
-class OutputPreviewView(ResponseModel):
-    """The beginning of a task's output as JSON text. It is the whole output if `text` has `length` characters."""
-
-    text: LongString
-    length: Int64
-
-
 ReferenceType = Literal["limit", "queue", "worker", "task", "run", "workflow", "dataset"]
 
 
@@ -124,9 +117,6 @@ class TaskView(ResponseModel):
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")
     progress: ProgressSnapshot | None = Field(
         default=None, description="The progress that the running attempt has reported, and its estimated end time."
-    )
-    output_preview: OutputPreviewView | None = Field(
-        default=None, description="The beginning of the task's output. It is set only in a list with `with_output`."
     )
     wait_reason: TaskExplanationView | None = Field(
         default=None, description="Why the task is waiting, briefly. It is set only in a list with `wait_reason`."

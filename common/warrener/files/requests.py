@@ -19,6 +19,7 @@ from warrener.files.base import MissingContentError
 from warrener.files.manifest import Entry, Manifest, compute_fast_digest, iter_parents
 from warrener.files.run_directory import update_run_directory
 from warrener.files.run_files import RunFiles, SiteFiles
+from warrener.fs.safe_io import open_regular_fd
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import RunSite
 from warrener.messages.files import Layer
@@ -26,6 +27,7 @@ from warrener.messages.run_files import (
     LAYER_PAGE,
     LISTED_FILE_BYTES,
     MAX_LISTED_PATHS,
+    MAX_PREVIEW_BYTES,
     PAGE_BYTES,
     PAGE_ENTRIES,
     AbsentFiles,
@@ -145,7 +147,7 @@ class FileRequestHandler:
                 tree = self._trees[key] = await run_in_thread(lambda: _Tree.build(view.combine()))
             if request.action == "view":
                 return await run_in_thread(self._update_view, request, tree.files, files)
-            return await _read(tree, request.path, request.start, files)
+            return await _read(tree, request.path, request.start, files, is_preview=request.is_preview)
         except MissingContentError:
             return RunFileResponse(error=_CLEANED_MESSAGE, is_unreachable=True)
         except (OSError, TaskFailedError) as error:
@@ -198,21 +200,26 @@ async def _list_files(layers: Sequence[Layer], start: int, files: RunFiles) -> R
     return RunFileResponse(files=listed, tasks=[one.task for one in layers if one.manifest not in manifests], next=end)
 
 
-async def _read(tree: _Tree, path: str, start: int, files: RunFiles) -> RunFileResponse:
+async def _read(tree: _Tree, path: str, start: int, files: RunFiles, *, is_preview: bool) -> RunFileResponse:
     if path in tree.children:
         return await run_in_thread(_list_directory, tree, path, start, files)
     if (entry := tree.find_file(path)) is None:
         is_link = path in tree.files.entries
         return RunFileResponse(error="it is a symbolic link" if is_link else "No such file or directory")
+    is_partial = is_preview and entry.size_bytes > MAX_PREVIEW_BYTES
 
     def read() -> bytes:
-        with files.local.open(entry.key) as descriptor:
+        with (
+            open_regular_fd(files.local.locate(entry.key)) if is_partial else files.local.open(entry.key) as descriptor
+        ):
             return os.pread(descriptor, PAGE_BYTES, start)
 
     try:
         try:
             data = await run_in_thread(read)
         except FileNotFoundError:
+            if is_partial:
+                return RunFileResponse(size_bytes=entry.size_bytes)
             await files.fetch([entry])
             data = await run_in_thread(read)
     except (MissingContentError, FileNotFoundError):

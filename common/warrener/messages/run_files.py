@@ -15,6 +15,7 @@ from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, Input
 PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
 PAGE_ENTRIES = 500
+MAX_PREVIEW_BYTES = 8 * 1024 * 1024
 LISTED_FILE_BYTES = 120
 """The size of a `ListedFile` in a page, without its path."""
 MAX_LISTED_PATHS = 20
@@ -83,6 +84,8 @@ class RunFileRequest(MessageBody):
     pages: dict[DigestText, Annotated[list[Layer], Field(max_length=MAX_LAYERS)]] = Field(default={}, max_length=1)
     path: _Path = ""
     start: int = Field(default=0, ge=0, le=2**50)
+    is_preview: bool = False
+    """Whether `read` must neither verify nor download a file above `MAX_PREVIEW_BYTES`. It may then get no content."""
     queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
     listing: dict[str, Json] | None = None
     """A `ListingSpec`."""

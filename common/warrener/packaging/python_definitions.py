@@ -24,7 +24,6 @@ from warrener.packaging.function_packages import FunctionPackage, find_project_r
 from warrener.packaging.python_parameters import WorkflowParameter, get_main_type, list_parameters
 from warrener.packaging.uploads import Upload
 from warrener.packaging.user_code import locate_function
-from warrener.sdk.conversion import describe_type
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import TAG, VALUE, SerializationError
@@ -131,7 +130,7 @@ class DefinitionBuilder:
             triggers = drop_empty({"schedule": self._build_schedule(), "on": self._build_dataset_trigger()})
             fields = FieldBuilder(self._get_driver_options(is_remote=is_remote), {}, id).build_job_fields(software)
         kwargs = {
-            name: {TAG: "data", VALUE: f"{{{{ params[{quote(name)}] }}}}", "as": describe_type(parameter.hint)}
+            name: {TAG: "data", VALUE: f"{{{{ params[{quote(name)}] }}}}", **parameter.describe()}
             for name, parameter in self._parameters.items()
             if name in declarations
         }

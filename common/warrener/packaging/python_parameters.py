@@ -6,10 +6,12 @@ or from a schedule. A value that would not survive that, such as a data frame, b
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -59,6 +61,16 @@ class WorkflowParameter:
         if self.default is not inspect.Parameter.empty:
             return {**fields, "default": self.to_json(self.default)}
         return {**fields, "required": NoneType not in list_alternatives(self.hint)}
+
+    def describe(self) -> dict[str, Json]:
+        """Return the details of the tag `data`: the type, and for the web UI's form, the fields of a dataclass."""
+        details, cls = {"as": describe_type(self.hint)}, get_main_type(self.hint)
+        if dataclasses.is_dataclass(cls):
+            hints = get_field_types(cls)
+            with suppress(SerializationError):
+                names = (field.name for field in dataclasses.fields(cls) if field.init)
+                details["fields"] = [[n, _declare_type(get_main_type(hints.get(n, Any))).get("type")] for n in names]
+        return details
 
     def to_json(self, value: Any) -> Json:
         """Return a Python value as JSON. Raise `ValueError` if converting that back would not give the same value."""

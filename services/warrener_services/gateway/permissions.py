@@ -218,6 +218,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /runs/cancel": SUBMIT_LIST,
     "GET /runs/rerun": SUBMIT_LIST,
     "GET /runs/{run}": VIEW_OBJECT,
+    "GET /runs/{run}/image": VIEW_OBJECT,
     "GET /runs/{run}/tasks/{name}": VIEW_OBJECT,
     "GET /alerts/{alert_id}": VIEW_OBJECT,
     "GET /workflows": VIEW_PROJECT,

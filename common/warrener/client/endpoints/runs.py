@@ -484,7 +484,6 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         since: str | None = None,
         limit: int = 100,
         search: str = "",
-        with_output: bool = False,
         wait_reason: bool = False,
         sort: TaskSortOrder | None = None,
         offset: int = 0,
@@ -499,7 +498,6 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
             limit: The maximum number of tasks.
             search: List only the tasks whose name contains this text, in any case.
-            with_output: List only the succeeded tasks that have an output, each with its `output_preview`.
             wait_reason: Give the first 100 tasks that are waiting their `wait_reason`.
             sort: `number`, `state` (failed tasks first, then those in flight) or `duration` (longest first). It cannot
                 be combined with `after` or `since`.
@@ -518,7 +516,6 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             since=since,
             limit=limit,
             search=search or None,
-            with_output=with_output or None,
             wait_reason=wait_reason or None,
             sort=sort,
             offset=offset or None,

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from sqlalchemy import bindparam, func, select, true
+from sqlalchemy import and_, bindparam, func, or_, select, true
 
 from warrener.broker.base import Message
 from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import TaskRef
+from warrener.core.ids import RunId, TaskRef
 from warrener.db.queries.base import BaseQueries, build_text_parameter, select_fields
 from warrener.db.rows.logs_and_messages import DeadLetterReasonCount, DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.tables import dead_letters, inbox, logs, outbox, stale_reports
@@ -79,6 +79,16 @@ class LogAndDeadLetterQueries(BaseQueries):
             .limit(limit)
         )
         return self._fetch_all(LogChunkRow, query)
+
+    def list_run_log(self, run: RunId, words: Sequence[str], offset: int, limit: int) -> Sequence[LogChunkRow]:
+        """Return a page of the chunks of all tasks, oldest first. With `words`, a chunk must contain one of them."""
+        order = logs.c["received_at", "n", "attempt", "at", "stream", "start"]
+        has_word = or_(*map(logs.c.text.icontains, words)) if words else true()
+        # Only the keys are sorted, because the texts can be long.
+        page = select(*logs.primary_key).where(logs.c.run == run, has_word).order_by(*order)
+        keys = page.offset(offset).limit(limit).subquery()
+        query = select(logs).join(keys, and_(*(logs.c[key.name] == key for key in keys.c)))
+        return self._fetch_all(LogChunkRow, query.order_by(*order))
 
     def get_log_sizes(self, ref: TaskRef, attempt: int) -> dict[str, int]:
         """Return the offset at which the last chunk of each stream ends, or 0 if the stream has none."""

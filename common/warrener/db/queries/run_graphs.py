@@ -34,6 +34,7 @@ from sqlalchemy import (
     func,
     literal,
     literal_column,
+    null,
     select,
     type_coerce,
     union_all,
@@ -45,8 +46,15 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import IS_COUNTED, VISIBLE_STATE
-from warrener.db.queries.tasks import build_group_index, parse_condition
-from warrener.db.rows.run_graphs import AttemptColumns, GroupStateCount, MapExtent, TaskGroupingRow
+from warrener.db.queries.tasks import IS_LISTED, build_group_index, parse_condition
+from warrener.db.rows.run_graphs import (
+    AttemptColumns,
+    GroupStateCount,
+    MapExtent,
+    SampleStateCount,
+    TaskGroupingRow,
+    TaskValues,
+)
 from warrener.db.tables import (
     attempts,
     audit_entries,
@@ -89,6 +97,8 @@ def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
 
 
 _STARTED_AT = _as_number(tasks.c.started_at)
+_IS_ITEM = tasks.c.name.endswith("]")
+_MESSAGE_START = func.substr(tasks.c.message, 1, 1_000)
 _SELECT_MAPS = (
     select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])
     .join_from(maps, tasks, and_(tasks.c.run == maps.c.run, tasks.c.n == maps.c.n))
@@ -208,6 +218,65 @@ class RunGraphQueries(BaseQueries):
             _build_range_condition(usage), usage.c.usage.is_not(None)
         )
         return [(n, text, run_s) for n, text, run_s in self._connection.execute(query, _bind_range(run, numbers))]
+
+    def list_steps(self, run: RunId, limit: int) -> list[tuple[str, bool]]:
+        """Return the name of each map that has items, and whether a workflow function has called it."""
+        step = _cut_at(self._dialect, tasks.c.name, "[")
+        query = select(step, func.min(tasks.c.parent)).where(tasks.c.run == run, _IS_ITEM, IS_COUNTED, IS_LISTED)
+        query = query.group_by(step).order_by(func.min(tasks.c.n)).limit(limit)
+        return [(name, parent is None) for name, parent in self._connection.execute(query)]
+
+    def list_result_numbers(self, run: RunId, steps: Collection[str]) -> list[int]:
+        """Return the numbers of the items of some maps or, without any, of the other tasks that have an output."""
+        is_wanted = _IS_ITEM & _cut_at(self._dialect, tasks.c.name, "[").in_(sorted(steps)) & IS_COUNTED
+        if not steps:  # The first task may be a workflow function, which is not counted.
+            is_wanted = ~_IS_ITEM & (IS_COUNTED | (tasks.c.n == 0)) & (tasks.c.output != "null")
+        query = select(_build_array(self._dialect, tasks.c.n)).where(tasks.c.run == run, is_wanted, IS_LISTED)
+        return sorted(self._connection.scalar(query) or ())
+
+    def list_values(self, run: RunId, numbers: Collection[int], *, with_spec: bool) -> list[TaskValues]:
+        """Return the outputs of some tasks, and optionally their specs."""
+        spec = tasks.c.spec if with_spec else null()
+        query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _MESSAGE_START, spec, tasks.c.output)
+        return self._fetch_all(TaskValues, query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers))))
+
+    def count_by_sample(
+        self, run: RunId, search: str, offset: int, limit: int
+    ) -> tuple[list[str], int, list[SampleStateCount]]:
+        """Count the items of a run's maps by *sample*, which is the first part of a key, such as `A` in `align[A,1]`.
+
+        Returns:
+            A page of the samples that contain `search`, failed ones first. The number of all such samples. The counts
+            for that page, in the order of the maps.
+        """
+        step = _cut_at(self._dialect, tasks.c.name, "[")
+        key = func.substr(func.rtrim(tasks.c.name, "]"), func.length(step) + 2, type_=Text)
+        items = select(
+            _cut_at(self._dialect, key, ",").label("sample"),
+            step.label("step"),
+            VISIBLE_STATE.label("state"),
+            _MESSAGE_START.label("message"),
+            *tasks.c["n", "name", "parent"],
+        ).where(tasks.c.run == run, _IS_ITEM, IS_COUNTED, IS_LISTED)
+        item = items.subquery().c
+        rank = case(
+            {TaskState.FAILED: 0, TaskState.EXPIRED: 0, TaskState.UPSTREAM_FAILED: 1}, value=item.state, else_=2
+        )
+        page = select(item.sample, func.count().over()).group_by(item.sample).order_by(func.min(rank), func.min(item.n))
+        page = page.where(item.sample.icontains(search, autoescape=True)) if search else page
+        samples = self._fetch_dict(page.offset(offset).limit(limit))
+        groups = item["sample", "step", "state"]
+        counts = select(*groups, func.count(), func.min(item.name), func.min(item.message)).group_by(*groups)
+        counts = counts.where(item.sample.in_([*samples])).order_by(func.min(func.coalesce(item.parent, item.n)))
+        return [*samples], max(samples.values(), default=0), self._fetch_all(SampleStateCount, counts)
+
+
+def _cut_at(dialect: str, text: ColumnElement[str], character: str) -> ColumnElement[str]:
+    """Return the part of a text before a constant character. It has no parameters, so that it can be grouped by."""
+    mark = literal_column(f"'{character}'", Text)
+    if dialect == "postgresql":
+        return func.split_part(text, mark, literal_column("1"), type_=Text)
+    return func.substr(text, literal_column("0"), func.instr(text.concat(mark), mark), type_=Text)
 
 
 def _build_array(dialect: str, value: ColumnElement[Any]) -> ColumnElement[Any]:

@@ -180,14 +180,14 @@ _DISPLAY_RANK = case(
 _COUNTS_AS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
 STARTED_AT = func.coalesce(tasks.c.started_at, case((tasks.c.kind == TaskKind.WORKFLOW, tasks.c.dispatched_at)))
 """When the latest attempt started. A task that runs a sub-workflow is dispatched, but no worker starts it."""
-_IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
+IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 """The condition that users see a task. The task that reads the items of a map is reported through that map."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
-    tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), _IS_LISTED)
+    tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), IS_LISTED)
 )
 _COUNT_BY_STATE = (
     select(VISIBLE_STATE, func.count())
-    .where(tasks.c.run == bindparam("run"), _IS_LISTED, IS_COUNTED)
+    .where(tasks.c.run == bindparam("run"), IS_LISTED, IS_COUNTED)
     .group_by(VISIBLE_STATE)
 )
 _SELECT_COLLAPSED = _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED)
@@ -310,9 +310,7 @@ class TaskQueries(BaseQueries):
         return found
 
     def _build_select_listed(self, run: RunId, criteria: TaskFilter) -> Select[Any]:
-        query = select(*_LIST_COLUMNS).where(tasks.c.run == run, _IS_LISTED)
-        # The output of a workflow function, which is the first task, is the result of its run.
-        query = query.where(IS_COUNTED | (tasks.c.n == 0) if criteria.with_output else IS_COUNTED)
+        query = select(*_LIST_COLUMNS).where(tasks.c.run == run, IS_LISTED, IS_COUNTED)
         if criteria.group:
             query = query.where(self._build_group_condition(run, criteria.group))
         if criteria.states:
@@ -323,15 +321,7 @@ class TaskQueries(BaseQueries):
             query = query.where(tasks.c.changed > criteria.since)
         if criteria.search:
             query = query.where(tasks.c.name.icontains(criteria.search, autoescape=True))
-        if criteria.with_output:
-            query = query.where(tasks.c.state == TaskState.SUCCEEDED, tasks.c.output != "null")
         return query
-
-    def get_output_previews(self, run: RunId, numbers: Collection[int], max_chars: int) -> dict[int, tuple[str, int]]:
-        """Return the first characters and the length of the output of each of these tasks, by task number."""
-        query = select(tasks.c.n, func.substr(tasks.c.output, 1, max_chars), func.length(tasks.c.output))
-        query = query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers)), tasks.c.output.is_not(None))
-        return {n: (start, length) for n, start, length in self._connection.execute(query)}
 
     def list_adjacent(self, ref: TaskRef, limit: int, *, is_upstream: bool) -> tuple[Sequence[TaskRow], int]:
         """Return some of the tasks that a task depends on, or that depend on it, and the number of all of them.
@@ -450,7 +440,7 @@ class TaskQueries(BaseQueries):
     def list_failed(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return the failed tasks that count against a run, earliest first, followed by its failed map items."""
         # An item is always excused, because its map decides whether the failure counts.
-        counts = or_(tasks.c.excused.is_not(True), and_(tasks.c.parent.is_not(None), _IS_LISTED))
+        counts = or_(tasks.c.excused.is_not(True), and_(tasks.c.parent.is_not(None), IS_LISTED))
         query = select(*_LIST_COLUMNS).where(tasks.c.run == run, HAS_FAILED, counts)
         return self._select(query.order_by(tasks.c.parent.is_not(None), tasks.c.finished_at, tasks.c.n).limit(limit))
 

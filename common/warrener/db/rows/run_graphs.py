@@ -81,3 +81,25 @@ class AttemptColumns(NamedTuple):
     start_s: Sequence[float]
     end_s: Sequence[float]
     states: Sequence[str]
+
+
+class SampleStateCount(NamedTuple):
+    """The items of one map that belong to one sample and have one state. `task` and `message` are examples."""
+
+    sample: str
+    step: str
+    state: str
+    number: int
+    task: str
+    message: str | None
+
+
+class TaskValues(NamedTuple):
+    """A task with its spec and its output as JSON, as far as they were asked for."""
+
+    n: int
+    name: str
+    state: str
+    message: str | None
+    spec: str | None
+    output: str | None

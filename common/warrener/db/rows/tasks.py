@@ -308,8 +308,6 @@ class TaskFilter:
     limit: int = 100
     search: str = ""
     """A text that the name must contain, in any case."""
-    with_output: bool = False
-    """Whether the task must have succeeded with an output other than `null`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,8 +31,9 @@ _UI_HEADERS = [
 
 
 def add_security_headers(headers: Iterable[Header], *, is_ui: bool) -> list[Header]:
-    """Return a response's headers and the security headers. Only a route of the UI can allow caching."""
+    """Return a response's headers and the security headers. Only a route of the UI can replace one of them."""
     if not is_ui:
         return [*headers, *_API_HEADERS]
-    result = [*headers, *_UI_HEADERS]
-    return result if any(name == b"cache-control" for name, _ in result) else [*result, _NO_STORE]
+    own = [*headers]
+    names = {name for name, _ in own}
+    return [*own, *(header for header in (*_UI_HEADERS, _NO_STORE) if header[0] not in names)]

@@ -10,7 +10,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from warrener.api.run_files import JsonTextPage, TaskInputsView
-from warrener.api.tasks import OutputPreviewView, TaskDependenciesView, TaskPage, TaskSortOrder, TaskView
+from warrener.api.tasks import TaskDependenciesView, TaskPage, TaskSortOrder, TaskView
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
@@ -39,7 +39,6 @@ from warrener.workflows.spec.directory import to_wildcards
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.queries.runs import build_map_views, build_task_view, build_task_views, build_views
 
-_OUTPUT_PREVIEW_CHARS = 2_000
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
 """The format of the `since` cursor: a change number, and a digest that changes when such numbers become invalid."""
 
@@ -66,7 +65,7 @@ def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str
             )
         changed = f"{last.number}-{current_era}"
     rows, next_cursor = tx.tasks.list_page(run, replace(filters, since=number))
-    return TaskPage(tasks=_build_listed_views(tx, run, rows, filters), next=next_cursor, changed=changed)
+    return TaskPage(tasks=_build_listed_views(tx, run, rows), next=next_cursor, changed=changed)
 
 
 def build_sorted_task_page(
@@ -74,18 +73,13 @@ def build_sorted_task_page(
 ) -> TaskPage:
     """Build the page of a run's tasks that starts at an offset in the given order."""
     rows = tx.tasks.list_sorted(run, replace(filters, limit=filters.limit + 1), sort, offset, now)
-    views = _build_listed_views(tx, run, rows[: filters.limit], filters)
+    views = _build_listed_views(tx, run, rows[: filters.limit])
     return TaskPage(tasks=views, next=offset + filters.limit if len(rows) > filters.limit else None)
 
 
-def _build_listed_views(tx: Transaction, run: RunId, rows: Sequence[TaskRow], filters: TaskFilter) -> list[TaskView]:
+def _build_listed_views(tx: Transaction, run: RunId, rows: Sequence[TaskRow]) -> list[TaskView]:
     maps = [ref.n for ref in tx.maps.load([row.ref for row in rows if row.parent is None])]
-    views = build_task_views(tx, rows, build_map_views(tx, run, maps) if maps else {})
-    if not filters.with_output:
-        return views
-    found = tx.tasks.get_output_previews(run, [row.n for row in rows], _OUTPUT_PREVIEW_CHARS)
-    previews = {n: OutputPreviewView(text=str(text), length=length) for n, (text, length) in found.items()}
-    return [view.model_copy(update={"output_preview": previews.get(view.n)}) for view in views]
+    return build_task_views(tx, rows, build_map_views(tx, run, maps) if maps else {})
 
 
 def build_task_dependencies(tx: Transaction, task: TaskRow, limit: int) -> TaskDependenciesView:

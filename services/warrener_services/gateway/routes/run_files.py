@@ -43,7 +43,7 @@ async def download_file(
 
     If its site stops responding, the response ends before its `Content-Length`.
     """
-    reader = await _open_run(gateway, run)
+    reader = await open_run(gateway, run)
     first = await reader.read(path, 0, wait=True)
     if first.entries is not None:
         raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
@@ -76,7 +76,7 @@ async def get_file_page(
     ] = None,
 ) -> RunFilePageView:
     """Return a part of one of the run's files, or some of the entries of a directory."""
-    reader = await (_open_run(gateway, run) if inputs_of is None else _open_inputs(gateway, run, inputs_of))
+    reader = await (open_run(gateway, run) if inputs_of is None else _open_inputs(gateway, run, inputs_of))
     page = await reader.read(path, start, wait=False)
     return RunFilePageView(**page.model_dump(include={*RunFilePageView.model_fields}))
 
@@ -84,7 +84,7 @@ async def get_file_page(
 @router.get("/directory", summary="Show a run's files in its directory")
 async def get_run_directory(run: RunIdParam, gateway: GatewayDep) -> RunDirectoryView:
     """Bring the run directory at the run's site up to date, and return its path. No content is copied."""
-    reader = await _open_run(gateway, run)
+    reader = await open_run(gateway, run)
     if not reader.layers:
         return RunDirectoryView()
     response = await reader.request("view", run=reader.run.id, wait=False)
@@ -114,7 +114,7 @@ async def get_task_inputs(
     return await gateway.read(lambda tx: build_task_inputs(tx, find_task(tx, run, task)[1]))
 
 
-class _RunReader:
+class RunReader:
     """Reads the files that a run had at one moment."""
 
     def __init__(self, gateway: GatewayContext, run: RunRow, layers: Sequence[Layer]) -> None:
@@ -128,29 +128,30 @@ class _RunReader:
             self.run, wait=wait, id=request_id, action=action, layers=self.layers, **fields
         )
 
-    async def read(self, path: str, start: int, *, wait: bool) -> RunFileResponse:
+    async def read(self, path: str, start: int, *, wait: bool, is_preview: bool = False) -> RunFileResponse:
         path = str(PurePosixPath(path)) if PurePosixPath(path).parts else ""
         if path and not is_inner_path(path):
             raise InvalidRequestError(f"{path[:200]!r} is not a path inside the run directory")
         if not self.layers:
             raise NotFoundError(f"run {self.run.id} has no files, because none of its tasks has stored an output")
-        page = await self.request("read", wait=wait, path=path, start=start)
+        page = await self.request("read", wait=wait, path=path, start=start, is_preview=is_preview)
         if page.error:
             raise NotFoundError(f"{path or 'the directory'} of run {self.run.id} cannot be read: {page.error}")
         return page
 
 
-async def _open_inputs(gateway: GatewayContext, run: str, name: str) -> _RunReader:
+async def _open_inputs(gateway: GatewayContext, run: str, name: str) -> RunReader:
     row, task = await gateway.read(lambda tx: find_task(tx, run, name))
     call = task.wait_state.call
-    return _RunReader(gateway, row, [Layer(task.n, call.manifest)] if call and call.manifest else [])
+    return RunReader(gateway, row, [Layer(task.n, call.manifest)] if call and call.manifest else [])
 
 
-async def _open_run(gateway: GatewayContext, run: str) -> _RunReader:
+async def open_run(gateway: GatewayContext, run: str) -> RunReader:
+    """Return a reader for the files that a run has now."""
     row = await gateway.read(lambda tx: find_run(tx, run))
     key = (row.id, row.finished_at)
     if (layers := gateway.run_layers.get(key)) is None:
         layers = await gateway.read(lambda tx: list_run_layers(tx, row.id))
         if row.finished_at is not None:
             gateway.run_layers[key] = layers
-    return await asyncio.to_thread(_RunReader, gateway, row, layers)
+    return await asyncio.to_thread(RunReader, gateway, row, layers)

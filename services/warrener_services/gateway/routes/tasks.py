@@ -72,9 +72,6 @@ class ListTasksRequest(RequestModel):
     search: Annotated[str, Field(max_length=300), SanitizeForStorage] = Field(
         default="", description="Only tasks whose name contains this text, in any case."
     )
-    with_output: bool = Field(
-        default=False, description="Only succeeded tasks that have an output, each with its `output_preview`."
-    )
     wait_reason: bool = Field(default=False, description="Whether to explain the first 100 tasks that are waiting.")
     sort: TaskSortOrder | None = Field(
         default=None,
@@ -100,7 +97,6 @@ async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query
         request.after,
         limit=request.limit,
         search=request.search,
-        with_output=request.with_output,
     )
     if (sort := request.sort) is not None:
         if request.after is not None or request.since is not None:

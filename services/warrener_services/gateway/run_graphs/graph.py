@@ -12,7 +12,7 @@ from warrener.scheduling.task_groups import TaskGroup
 from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 
 _STATES = {state.value: state for state in TaskState}
-_STATE_PRECEDENCE = (
+STATE_PRECEDENCE = (
     TaskState.RUNNING,
     TaskState.SUSPENDED,
     TaskState.QUEUED,
@@ -73,7 +73,7 @@ def _build_group_view(
             by_state[TaskState.CANCELLED] += extent.size - extent.created
     # The remaining tasks have no rows yet. They are items, or tasks of a large run that is still being written.
     by_state[TaskState.WAITING] += max(0, size - by_state.total())
-    state = next((state for state in _STATE_PRECEDENCE if by_state[state]), TaskState.WAITING)
+    state = next((state for state in STATE_PRECEDENCE if by_state[state]), TaskState.WAITING)
     if group.task is not None and maps and (maps[0].state in FINAL_TASK_STATES or state in FINAL_TASK_STATES):
         state = parse_state(maps[0].state)  # A map may tolerate failed items.
     ran, started = sum(count.ran for count in counts), sum(count.started for count in counts)

@@ -48,6 +48,7 @@ STATE_ORDER = (
     TaskState.WAITING,
 )
 """The order of task states in bars and legends."""
+FAILED_STATES = [TaskState.FAILED, TaskState.EXPIRED]
 
 _MIN_BAR_PERCENT = 2.0
 """The least width of a part of a bar, so that one failure among 100,000 tasks is visible."""

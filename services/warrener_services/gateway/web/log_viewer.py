@@ -43,9 +43,7 @@ async def load_log(request: Request, gateway: GatewayContext, run: str, task: st
     return LogViewer(run, task, attempt, tail)
 
 
-async def load_log_tail(
-    request: Request, gateway: GatewayContext, run: str, task: str, attempt: int | None, *, lines: int = _TAIL_LINES
-) -> str:
+async def load_log_tail(request: Request, gateway: GatewayContext, run: str, task: str, attempt: int | None) -> str:
     """Return the last lines of a log without control characters, or an empty string if the log does not exist."""
     query = CombinedLogRequest(attempt=attempt, tail=_TAIL_CHARS)
     try:
@@ -57,4 +55,4 @@ async def load_log_tail(
     found = [line.rstrip("\r").rpartition("\r")[2] for line in text.removesuffix("\n").split("\n")]
     if len(text) >= _TAIL_CHARS and len(found) > 1:
         del found[0]  # It probably lacks its beginning.
-    return strip_control_characters("\n".join(found[-lines:]))
+    return strip_control_characters("\n".join(found[-_TAIL_LINES:]))

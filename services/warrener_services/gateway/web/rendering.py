@@ -34,6 +34,7 @@ from warrener.api.links import API_PREFIX, build_run_path, build_task_path, quot
 from warrener.api.tasks import ReferenceView
 from warrener.core.durations import format_duration
 from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.json_utils import parse_json_object
 from warrener.core.redaction import redact_urls
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
@@ -43,7 +44,7 @@ from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import is_date_text
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY
-from warrener_services.gateway.web import formatting, outputs
+from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.static_files import get_static_version
 from warrener_services.gateway.web.template_cache import TemplateCache
 
@@ -305,7 +306,7 @@ def get_environment() -> Environment:
         utc_time=formatting.format_utc_time,
         segment=quote_segment,
         shell_quote=lambda value: escape(formatting.quote_argument(value)),
-        output_preview=outputs.format_output_preview,
+        parse_object=parse_json_object,
         prose=formatting.format_prose,
         reruns=formatting.list_reruns,
         run_state=formatting.get_run_state,

@@ -38,7 +38,7 @@ from warrener_services.cli.__main__ import app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.web.pages import run as run_page
 
-VIEWS = ("graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details")
+VIEWS = ("graph", "timeline", "tasks", "results", "grid", "log", "source", "files", "resources", "children", "details")
 
 
 async def list_runs(server: UiServer, query: str) -> list[str]:
@@ -229,10 +229,9 @@ async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
         await client.skip(run, name, succeeded=True, output=output)
     await wait_for_run(client, run, "succeeded")
 
-    page = await fetch(f"/runs/{run}?view=outputs")
-    assert {*list_texts(page, "#output-rows .fill")} == {"a.txt", '"2026-12-30"', '{"exit_code":0}'}
-    link = get_link(page, "#output-rows .fill a")
-    assert get_link(await fetch(build_task_path(run, "file")), "#output .link-list a") == link
+    page = await fetch(f"/runs/{run}?view=results")
+    assert {"a.txt", "2026-12-30"} < {*list_texts(page, "#result-rows .result")}
+    link = get_link(await fetch(build_task_path(run, "file")), "#output h3 a")
     assert (await ui_server.http.get(get_link(await fetch(link), "#files a[download]"))).text == "rows\n"
 
 
@@ -465,7 +464,7 @@ async def test_pages_do_not_grow_with_the_run(ui_server: UiServer, page_queries:
     for run in (small, large):
         await measure(run, "graph")  # This fills the cache of the run's graph.
         (await ui_server.http.get(f"/api/v1/runs/{run}/timeline")).raise_for_status()  # The page must contain it.
-    for view in ("graph", "timeline", "tasks", "outputs", "details", "task"):
+    for view in ("graph", "timeline", "tasks", "results", "grid", "log", "details", "task"):
         (_, small_queries), (large_bytes, large_queries) = await measure(small, view), await measure(large, view)
         assert large_bytes <= 25_000, view
         assert 0 < large_queries <= small_queries + 2, view
@@ -509,3 +508,14 @@ async def test_run_page_shows_its_pilots(ui_server: UiServer):
     page = await ui_server.fetch(f"/runs/{run}?view=resources")
     assert "2 Slurm jobs, 10 tasks, cores 75 % busy" in get_text(page, "#run-facts")
     assert list_texts(page, "#pilots td")[:8] == ["7_10", "n1", "4", "9", "20 s", "50 %", "8_0", MARKUP]
+
+
+@pytest.mark.slow
+async def test_grid_of_thousands_of_samples_has_small_pages_with_failures_first(ui_server: UiServer):
+    async with open_store(ui_server.settings.store_url) as store:
+        run = await write_large_run(store, 2_100, "map", "failed")
+    first = await ui_server.fetch(f"/runs/{run}?view=grid")
+    second = await ui_server.fetch(get_link(first, "[rel=next]"))
+    assert len({*list_texts(first, ".grid tbody th"), *list_texts(second, ".grid tbody th")}) == 100
+    assert [bool(page.select(".grid tr:first-child .state-failed")) for page in (first, second)] == [True, False]
+    assert len(gzip.compress(first.encode())) < 25_000

@@ -42,12 +42,10 @@ def test_dependencies_of_an_item_are_those_of_its_map(harness: EventsHarness) ->
     assert [task.name for task in harness.client.get_task_dependencies(run, "z").upstream] == ["each", "a"]
 
 
-def test_outputs_are_listed_with_bounded_previews(harness: EventsHarness) -> None:
+def test_sorted_tasks_are_paged_by_offset(harness: EventsHarness) -> None:
     run = harness.start_run({"none": call(), "long": call(needs=["none"]), "last": call(needs=["long"])})
     harness.finish_attempts()
-    harness.finish_attempts(output="x" * 5_000)
-    (task,) = harness.client.list_tasks(run, with_output=True, sort="number").tasks
-    assert (task.name, task.output_preview.text, task.output_preview.length) == ("long", '"' + "x" * 1_999, 5_002)
+    harness.finish_attempts()
     first = harness.client.list_tasks(run, sort="state", limit=2)
     rest = harness.client.list_tasks(run, sort="state", offset=first.next)
     assert ([task.name for task in first.tasks + rest.tasks], rest.next) == (["last", "none", "long"], None)

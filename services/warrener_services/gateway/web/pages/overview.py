@@ -28,6 +28,10 @@ async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep
     query = runs.ListRunsRequest(until=gateway.clock.now(), limit=_EXAMINED_RUNS)
     finished = _omit_children((await runs.list_runs(query, gateway)).runs)
     open_alerts = await alerts.list_alerts(alerts.ListAlertsRequest(open_only=True), gateway)
+    failed = {run for group in overview.failures for run in group.runs}  # These have a section of their own.
+    open_alerts = [
+        one for one in open_alerts if not (one.reference and {one.reference.run, one.reference.name} & failed)
+    ]
     project = get_selected_project() or choose_project(caller)
     known = [] if unfinished or finished else (await workflows.list_workflows(project, gateway)).workflows
     return render(

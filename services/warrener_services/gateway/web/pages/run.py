@@ -5,6 +5,8 @@ The size of the page and the number of its queries do not depend on the size of 
 
 from __future__ import annotations
 
+import re
+from base64 import b64decode
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +14,7 @@ from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import RedirectResponse
+from pydantic import BaseModel, Field
 
 from warrener.api.descriptions.pilots import format_pilot_totals
 from warrener.api.links import build_run_path
@@ -19,10 +22,13 @@ from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import TaskDetailView
 from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import RunId, TaskRef
+from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import DeferredWaitType, TaskState
-from warrener.messages.run_files import MAX_PATH_LENGTH
+from warrener.messages.run_files import MAX_PATH_LENGTH, MAX_PREVIEW_BYTES
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import list_pilots
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
@@ -31,21 +37,47 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
-from warrener_services.gateway.web.formatting import is_tolerated
+from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated
+from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import load_log_tail
+from warrener_services.gateway.web.previews import Preview, preview_file, preview_value
 from warrener_services.gateway.web.rendering import get_base_path, render
+from warrener_services.gateway.web.result_tables import ROWS_PER_PAGE, load_result_table
+from warrener_services.gateway.web.run_log import Level, load_run_log
+from warrener_services.gateway.web.sources import load_source
 
 router = APIRouter()
 
-ViewName = Literal["graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details"]
+ViewName = Literal[
+    "graph", "timeline", "tasks", "grid", "results", "files", "log", "source", "resources", "children", "details"
+]
 
 TASKS_PER_PAGE = 50
 MAX_AWAITED_TIMELINE_TASKS = 20_000
 """The number of tasks whose times the first HTML may wait for. Reading them takes about 0.1 s."""
-_FAILED_STATES = [TaskState.FAILED, TaskState.EXPIRED]
 _FAILURE_LOG_LINES = 12
 _MAX_APPROVALS = 3
+_LIBRARY_FRAMES = re.compile(r'(?m)(?:^  File "[^"\n]*/(?:(?:site|dist)-packages/|lib/python3).*\n(?:    .*\n)*)+')
+_IMAGE_HEADERS = {
+    # An `img` element runs no scripts. These headers protect those who open the address of an SVG file directly.
+    "Content-Security-Policy": "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:",
+    "Content-Disposition": "attachment",
+}
+_Text = Annotated[str, Field(max_length=MAX_PATH_LENGTH), SanitizeForStorage]
+
+
+class ViewQuery(BaseModel):
+    """The view of a run's page, and the part of it to show. Each view uses only some of the fields."""
+
+    view: ViewName = "graph"
+    path: _Text = ""
+    group: _Text = ""
+    search: _Text = ""
+    sort: _Text = ""
+    level: Level = ""
+    start: int = Field(default=0, ge=0, le=MAX_INT32)
+    line: int = Field(default=0, ge=0, le=MAX_INT32)
 
 
 @dataclass(frozen=True)
@@ -64,15 +96,10 @@ class Failure:
 
 
 @router.get("/runs/{run}")
-async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
-    request: Request,
-    run: str,
-    gateway: GatewayDep,
-    view: ViewName = "graph",
-    path: Annotated[str, Query(max_length=MAX_PATH_LENGTH)] = "",
-    start: Annotated[int, Query(ge=0, le=2**50)] = 0,
+async def show_run(
+    request: Request, run: str, gateway: GatewayDep, selection: Annotated[ViewQuery, Query()]
 ) -> Response:
-    """Show a run. `path` and `start` select a page of the view `files`."""
+    """Show a run."""
     try:
         detail = await load_run(gateway, run)
     except NotFoundError:
@@ -88,13 +115,15 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
     first, pilots = await gateway.read(
         lambda tx: (tx.tasks.load([TaskRef(RunId(run), 0)]), list_pilots(tx, RunId(run)))
     )
-    if view == "files":
-        context = {} if is_live_render(request) else await _load_files(gateway, detail, path, start)
-    elif view == "details" and not is_live_render(request):
-        params = await runs.get_params(run, gateway)
-        context = {"default_params": {name: value for name, value in params.items() if name not in detail.params}}
+    driver = next((row for row in first.values() if row.policy.is_driver), None)
+    function_task, view = driver.name if driver else None, selection.view
+    if is_live_render(request) and view in ("files", "source", "details"):
+        context: dict[str, Any] = {}  # What these views load is outside the live regions.
+    elif view == "source":
+        spec = driver.parse_spec() if driver else {}
+        context = {"source": await load_source(gateway, detail.project, spec.get("template", spec), selection.path)}
     else:
-        context = await _load_view(request, gateway, graph, view)
+        context = await _load_view(request, gateway, detail, graph, selection)
     return render(
         request,
         "run.html",
@@ -103,7 +132,9 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         view=view,
         run=detail,
         graph=graph,
-        function_task=(function_task := next((row.name for row in first.values() if row.policy.is_driver), None)),
+        selection=selection,
+        function_task=function_task,
+        result=await _load_result(gateway, detail, function_task) if view == "graph" else [],
         root_tasks=[function_task] if function_task else _list_root_tasks(graph),
         failure=await _load_failure(request, gateway, detail, graph),
         approvals=await _list_approvals(gateway, graph),
@@ -112,6 +143,35 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         pilot_totals=format_pilot_totals(pilots),
         **context,
     )
+
+
+@router.get("/runs/{run}/image")
+async def show_image(run: str, path: _Text, gateway: GatewayDep) -> Response:
+    """Return one of a run's files, if its preview is an image."""
+    reader = await run_files.open_run(gateway, run)
+    page = await reader.read(path, 0, wait=True, is_preview=True)
+    if not (image_type := preview_file(path, page).image_type):
+        raise NotFoundError(f"{path[:200]} is not an image that can be shown; download it instead")
+    content = b64decode(page.content)
+    while page.next is not None and page.content and len(content) < MAX_PREVIEW_BYTES:
+        page = await reader.read(path, page.next, wait=True, is_preview=True)
+        content += b64decode(page.content)
+    return Response(content, media_type=image_type, headers=_IMAGE_HEADERS)
+
+
+async def _load_result(gateway: GatewayContext, run: RunDetailView, function_task: str | None) -> list[Preview]:
+    """Return the previews of what a run's function has returned, and of the files that the run has published."""
+
+    async def get_output(name: str | None) -> Json:
+        if name and run.is_finished:
+            with suppress(NotFoundError):
+                return (await tasks.get_task(run.id, name, gateway, item_outputs=False)).output
+        return None
+
+    previews = preview_value(await get_output(function_task))
+    with suppress(TypeError, LookupError):
+        previews += [Preview(path=str(file["path"])) for file in (await get_output(PUBLISH_TASK_NAME))["files"]]
+    return previews
 
 
 async def load_run(gateway: GatewayContext, run: str) -> RunDetailView:
@@ -155,8 +215,8 @@ async def _load_failure(
     """Return the failure that made a run fail or, if it has not, a failure that has not been tolerated so far."""
     if run.failure is not None:
         run_id, name, label = run.failure.run, run.failure.task, run.failure.label
-    elif run.state != RunState.SUCCEEDED and any(graph.counts.get(state) for state in _FAILED_STATES):
-        query = tasks.ListTasksRequest(state=_FAILED_STATES, sort="state", limit=10)
+    elif run.state != RunState.SUCCEEDED and any(graph.counts.get(state) for state in FAILED_STATES):
+        query = tasks.ListTasksRequest(state=FAILED_STATES, sort="state", limit=10)
         failed = [task for task in (await tasks.list_tasks(run.id, query, gateway)).tasks if not is_tolerated(task)]
         # A map has no log of its own.
         name = next((task.name for task in sorted(failed, key=lambda task: task.items is not None)), "")
@@ -166,8 +226,10 @@ async def _load_failure(
     if name:
         with suppress(NotFoundError):  # A rerun can remove a map item at any moment.
             task = await tasks.get_task(run_id, name, gateway, item_outputs=False)
-            tail = await load_log_tail(request, gateway, run_id, name, None, lines=_FAILURE_LOG_LINES)
-            return Failure(task, label, tail)
+            tail = await load_log_tail(request, gateway, run_id, name, None)
+            # A deep library would otherwise push the user's own frames out of the box.
+            lines = _LIBRARY_FRAMES.sub("  … frames in libraries …\n", tail).split("\n")
+            return Failure(task, label, "\n".join(lines[-_FAILURE_LOG_LINES:]))
     return None
 
 
@@ -181,10 +243,12 @@ async def _list_approvals(gateway: GatewayContext, graph: RunGraphView) -> Seque
     return [await tasks.get_task(graph.run, name, gateway, item_outputs=False) for name in names[:_MAX_APPROVALS]]
 
 
-async def _load_view(request: Request, gateway: GatewayContext, graph: RunGraphView, view: ViewName) -> dict[str, Any]:
+async def _load_view(  # noqa: PLR0911 - one case for each view
+    request: Request, gateway: GatewayContext, detail: RunDetailView, graph: RunGraphView, selection: ViewQuery
+) -> dict[str, Any]:
     """Return the template variables of a view."""
-    run, base_path = graph.run, get_base_path(request)
-    match view:
+    run, base_path = RunId(graph.run), get_base_path(request)
+    match selection.view:
         case "graph":
             return {"chart": render_graph(graph, base_path)}
         case "timeline":
@@ -194,13 +258,24 @@ async def _load_view(request: Request, gateway: GatewayContext, graph: RunGraphV
             return {"chart": timeline and render_timeline(timeline, base_path)}
         case "resources":
             return {"chart": render_resources(await run_graphs.get_resources(run, gateway), base_path)}
-        case "tasks" | "outputs":
-            return await _load_tasks(request, gateway, run, with_output=view == "outputs")
+        case "tasks":
+            return await _load_tasks(request, gateway, run)
+        case "grid":
+            grid, total = await load_sample_grid(gateway, detail, selection.search, selection.start)
+            return {"grid": grid, "total": total, "page_size": SAMPLES_PER_PAGE}
+        case "results":
+            table = await load_result_table(gateway, run, selection.group, selection.sort, selection.start)
+            return {"table": table, "page_size": ROWS_PER_PAGE}
+        case "files":
+            return await _load_files(gateway, run, selection.path, selection.start)
+        case "log":
+            return {"log": await load_run_log(gateway, run, selection.level, (selection.start, selection.line))}
         case "children":
             query = runs.ListRunsRequest(parent=run, progress=True, wait_reason=True)
             return {"children": await runs.list_runs(query, gateway)}
         case _:
-            return {}
+            params = await runs.get_params(run, gateway)
+            return {"default_params": {name: value for name, value in params.items() if name not in detail.params}}
 
 
 def _is_timeline_deferred(request: Request, gateway: GatewayContext, graph: RunGraphView, group: str) -> bool:
@@ -210,29 +285,29 @@ def _is_timeline_deferred(request: Request, gateway: GatewayContext, graph: RunG
     return is_valid and is_slow and not is_live_render(request)
 
 
-async def _load_tasks(request: Request, gateway: GatewayContext, run: str, *, with_output: bool) -> dict[str, Any]:
+async def _load_tasks(request: Request, gateway: GatewayContext, run: str) -> dict[str, Any]:
     """Return a page of tasks with the filters as they were typed, or the problems with those filters."""
     filters: dict[str, Any] = _read_query(request, "group", "search", "sort")
     if states := [state for state in request.query_params.getlist("state") if state]:
         filters["state"] = states
-    fixed = {"limit": TASKS_PER_PAGE, "with_output": with_output, "wait_reason": not with_output}
-    defaults = {"sort": "number" if with_output else "state"}
+    fixed = {"limit": TASKS_PER_PAGE, "wait_reason": True}
     try:
-        query = parse_query(tasks.ListTasksRequest, defaults | filters | _read_query(request, "offset") | fixed)
+        query = parse_query(
+            tasks.ListTasksRequest, {"sort": "state"} | filters | _read_query(request, "offset") | fixed
+        )
     except MalformedRequestError as error:
         return {"filters": filters, "problems": error.problems, "page": None}
     page = await tasks.list_tasks(run, query, gateway)
     return {"filters": filters, "problems": (), "page": page, "offset": query.offset, "page_size": query.limit}
 
 
-async def _load_files(gateway: GatewayContext, run: RunDetailView, path: str, start: int) -> dict[str, Any]:
-    """Return a page of a directory, or the reason why it cannot be read."""
-    listing, problem = None, ""
+async def _load_files(gateway: GatewayContext, run: str, path: str, start: int) -> dict[str, Any]:
+    """Return a page of a directory, or the preview of a file, or the reason why neither can be read."""
     try:
-        listing = await run_files.get_file_page(run.id, path, gateway, start)
+        page = await (await run_files.open_run(gateway, run)).read(path, start, wait=True, is_preview=True)
     except (NotFoundError, ConflictError) as error:
-        problem = str(error)
-    return {"path": path, "start": start, "listing": listing, "file_problem": problem}
+        return {"listing": None, "preview": Preview(problem=str(error))}
+    return {"listing": page, "preview": preview_file(path, page) if page.entries is None else None}
 
 
 def _read_query(request: Request, *names: str) -> dict[str, str]:

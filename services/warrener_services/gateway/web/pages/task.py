@@ -12,28 +12,34 @@ from fastapi.responses import RedirectResponse
 from warrener.api.descriptions.job_locations import format_job
 from warrener.api.links import build_task_path
 from warrener.api.tasks import TaskDetailView
-from warrener.core.errors import NotFoundError
+from warrener.core.errors import NotFoundError, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import STRICT_BASH
-from warrener.core.task_kinds import WORKERLESS_KINDS
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
 from warrener.messages.usage_and_progress import ResourceUsage
-from warrener.sdk.encoding import to_readable
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import find_task
+from warrener_services.gateway.queries.tasks import render_task_spec
 from warrener_services.gateway.routes import tasks
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.routes.tasks import AttemptParam
 from warrener_services.gateway.web.formatting import get_task_state
 from warrener_services.gateway.web.log_viewer import load_log
-from warrener_services.gateway.web.outputs import format_output
 from warrener_services.gateway.web.pages.run import list_overrides, load_run, show_archived_run
+from warrener_services.gateway.web.previews import Preview, preview_value, simplify_value
 from warrener_services.gateway.web.rendering import get_base_path, render
 
 router = APIRouter()
 
 _MAX_NEIGHBOURS = 12
 _MAX_ITEMS = 20
+_HIDDEN_FIELDS = frozenset({
+    "resources", "code", "fingerprint", "directory_inode", "needs_directory", "gets_upstream", "is_driver", "produced",
+    "file_layout", "results_dir", "published", "upstream_outputs", "companion_outputs",
+})  # fmt: skip
+"""The fields of a spec that are internal, or have a card of their own."""
 _ENDED_ATTEMPT_STATES: dict[str, tuple[str, str]] = {
     TaskTransition.SUCCEED: (TaskState.SUCCEEDED, "Succeeded"),
     TaskTransition.CONFIRM_CANCEL: (TaskState.CANCELLED, "Cancelled"),
@@ -78,6 +84,7 @@ async def show_task(
         raise NotFoundError(f"task {name} has no attempt {attempt}")
     selected_attempt = next((item for item in attempts if item.number == (attempt or task.attempt)), None)
     inputs, inputs_problem = await _load_inputs(gateway, task, selected_attempt)
+    written = inputs.get("outputs", ()) if task.state is TaskState.SUCCEEDED and task.kind == TaskKind.JOB else ()
     items = None
     if task.items is not None:
         query = tasks.ListTasksRequest(group=name, sort="state", limit=_MAX_ITEMS, wait_reason=True)
@@ -97,7 +104,7 @@ async def show_task(
         command_line=_pop_command(inputs),
         inputs=inputs,
         inputs_problem=inputs_problem,
-        output=None if task.output is None else format_output(task.output, indent=2),
+        output=[*preview_value(task.output), *(Preview(path=path) for path in written if "*" not in path)],
         items=items,
         neighbours=await tasks.get_task_dependencies(run, name, gateway, _MAX_NEIGHBOURS),
         explanation=None if task.state in FINAL_TASK_STATES else await tasks.explain_task(run, name, gateway),
@@ -127,11 +134,14 @@ async def _load_inputs(
     gateway: GatewayContext, task: TaskDetailView, attempt: Attempt | None
 ) -> tuple[dict[str, Json], str]:
     """Return the fields of the spec that an attempt was given, or the reason why they are no longer known."""
-    if attempt is None:
+    if attempt is None and not task.cache_hit:
         return {}, ""
     try:
-        spec = (await tasks.get_task(task.run, task.name, gateway, attempt.number, item_outputs=False)).spec
-    except NotFoundError as error:
+        if attempt is None:
+            spec: Json = await gateway.read(lambda tx: render_task_spec(tx, find_task(tx, task.run, task.name)[1]))
+        else:
+            spec = (await tasks.get_task(task.run, task.name, gateway, attempt.number, item_outputs=False)).spec
+    except (NotFoundError, TaskFailedError) as error:
         return {}, str(error)
     return _flatten_spec(spec if isinstance(spec, dict) else {}), ""
 
@@ -140,8 +150,8 @@ def _flatten_spec(spec: dict[str, Json]) -> dict[str, Json]:
     """Return the fields that are set, with an entry such as `args.day` for each key of a mapping."""
     fields: dict[str, Json] = {}
     for name, encoded in spec.items():
-        value = to_readable(encoded)
-        if name == "resources" or value in (None, "", []):  # The resources have a card of their own.
+        value = simplify_value(encoded)
+        if name in _HIDDEN_FIELDS or value in (None, "", []) or (name == "argv" and "function" in spec):
             continue
         fields |= {f"{name}.{key}": item for key, item in value.items()} if isinstance(value, dict) else {name: value}
     return fields

@@ -13,7 +13,10 @@ from warrener.db.rows.schedules import build_schedule_name
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
 from warrener_services.gateway.routes import deployments, runs, workflows
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.web.grids import load_run_grid
+from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.rendering import render
+from warrener_services.gateway.web.sources import load_source
 
 router = APIRouter(prefix="/workflows")
 
@@ -40,14 +43,25 @@ async def show_workflow(
     project: ProjectDep,
     gateway: GatewayDep,
     *,
-    view: Literal["runs", "history", "backfills", "versions", "definition"] = "runs",
+    view: Literal["runs", "grid", "source", "history", "backfills", "versions", "definition"] = "runs",
     before: UtcDatetime | None = None,
+    before_run: str | None = None,
+    path: str = "",
 ) -> Response:
-    """Show a workflow with its schedule and one of its tabs. `before` pages through the schedule's history."""
+    """Show a workflow with its schedule and one of its tabs.
+
+    `before` pages through the schedule's history, `before_run` through the grid, and `path` selects a source file.
+    """
     workflow = await workflows.get_workflow(name, project, gateway)
     is_listed = view == "runs"
     query = runs.ListRunsRequest(workflow=name, limit=_LISTED_RUNS, progress=is_listed, wait_reason=is_listed)
-    history = None
+    history = grid = older = source = None
+    if view == "grid":
+        listed = parse_query(runs.ListRunsRequest, {"workflow": name, "limit": _LISTED_RUNS, "before": before_run})
+        grid, older = await load_run_grid(gateway, await runs.list_runs(listed, gateway))
+    if view == "source" and not is_live_render(request):
+        spec = (workflow.definition or {}).get("tasks", {}).get("workflow", {})
+        source = await load_source(gateway, project, {**spec, "code": workflow.code.get("digest", "")}, path)
     if view == "history" and workflow.deployment:
         history = await deployments.list_occurrences(build_schedule_name(project, name), gateway, before)
     return render(
@@ -59,7 +73,10 @@ async def show_workflow(
         page=await runs.list_runs(query, gateway),
         bar_count=_LISTED_RUNS,
         history=history,
-        is_first_page=before is None,
+        grid=grid,
+        older=older,
+        source=source,
+        is_first_page=before is None and before_run is None,
         has_scheduler=gateway.has_scheduler,
     )
 

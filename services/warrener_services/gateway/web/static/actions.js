@@ -21,6 +21,7 @@
  *
  * - `data-type`: `number`, `boolean`, `json`, or `list` for one string on each line. The default follows from `type`.
  * - `data-in="query"`: send the field in the query string. A DELETE request sends all of its fields there.
+ * - `data-upload-url`: where a file field uploads its file first. Its value is then the name, digest and size.
  * - `data-send-empty`: send the field even if it is empty.
  * - `data-problem-key`: how the API's problems with this field begin, such as `params.day`. They appear next to it.
  * - `data-label`: the name of the field in messages, and of the item in the results of `data-each`.
@@ -33,6 +34,8 @@
 const REQUEST_TIMEOUT_MS = 60_000;
 const STATUS_DURATION_MS = 6_000;
 const MAX_CONCURRENT_REQUESTS = 3; // A browser has six connections to a host, and other tabs need some of them.
+const CHUNK_BYTES = 512 * 1024;
+const MAX_UPLOAD_BYTES = 1024 ** 3; // A browser can hash a file only in memory.
 const BULK_RESULT_KEY = "warrener-bulk-result";
 const PLACEHOLDER = /\{([^{}]+)\}/g;
 
@@ -56,6 +59,7 @@ class FieldError extends Error {
   }
 }
 
+const uploadedFiles = new WeakMap();
 const busyForms = new WeakSet();
 const status = createElement("div", { id: "action-status", role: "status" });
 let statusTimer;
@@ -117,6 +121,8 @@ function parseValue({ field, text }) {
   switch (getFieldType(field)) {
     case "number":
       return parseNumber(field, text);
+    case "file":
+      return uploadedFiles.get(field);
     case "boolean":
       return text === "true";
     case "list":
@@ -253,6 +259,30 @@ async function sendAll(requests, onProgress) {
   };
   await Promise.all(Array.from({ length: MAX_CONCURRENT_REQUESTS }, sendQueued));
   return outcomes;
+}
+
+/** Upload the file of a field. The server says where to continue, so what it already has is not sent again. */
+async function upload(field, onProgress) {
+  const [file] = field.files;
+  if (!crypto.subtle) throw new FieldError(field, "uploads need HTTPS or localhost; enter a path instead");
+  if (file.size > MAX_UPLOAD_BYTES) throw new FieldError(field, "the file is larger than 1 GiB; use `warrener run`");
+  const buffer = await file.arrayBuffer().catch(() => {
+    throw new FieldError(field, "the file has changed or cannot be read; choose it again");
+  });
+  const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", buffer));
+  const digest = Array.from(hash, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  for (let start = 0; start !== undefined; ) {
+    onProgress(`Uploading ${file.name}: ${Math.floor((100 * start) / (file.size || 1))} %`);
+    const bytes = new Uint8Array(buffer.slice(start, start + CHUNK_BYTES));
+    const content = btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+    const body = JSON.stringify({ chunks: [{ digest, size_bytes: file.size, start, content }] });
+    const outcome = await send({ method: "POST", url: field.dataset.uploadUrl, body });
+    if (outcome.state === "error") throw new FieldError(field, outcome.messages.join("; "));
+    if (outcome.body.rejected?.[digest]) throw new FieldError(field, `the file ${outcome.body.rejected[digest]}`);
+    start = outcome.body.missing[digest];
+  }
+  const name = file.name.slice(-200).replace(/^\W|[^\w.-]/g, "_");
+  uploadedFiles.set(field, { name, digest, size_bytes: file.size });
 }
 
 // Showing results
@@ -401,6 +431,10 @@ async function submit(form, submitter) {
   const [question, success, redirect, each, revealed] = ["confirm", "success", "redirect", "each", "reveal"].map(
     (name) => getOption(form, submitter, name),
   );
+  for (const field of form.querySelectorAll("[data-upload-url]")) {
+    if (field.files.length) await upload(field, (message) => showResult(form, "pending", message));
+    clearResult(form);
+  }
   const requests = buildRequests(form, submitter);
   if (!requests.length) {
     showResult(form, "error", "Select at least one item.");

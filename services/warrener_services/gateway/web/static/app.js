@@ -5,4 +5,5 @@ import "./controls.js";
 import "./keyboard.js";
 import "./live.js";
 import "./preferences.js";
+import "./previews.js";
 import "./times.js";

@@ -1,0 +1,86 @@
+"""Previews are bounded, and survive whatever a job has written."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import pickle
+from base64 import b64encode
+from fractions import Fraction
+from importlib import import_module
+from typing import Any
+
+import pytest
+
+from warrener.messages.run_files import RunFileResponse
+from warrener.sdk.encoding import strip_previews
+from warrener.sdk.previews import add_previews
+from warrener.sdk.serialization import Encoder
+from warrener.sdk.storage import ConstantStore
+from warrener.targets.redaction import SecretRedactor
+from warrener_services.gateway.web.previews import Preview, preview_file, preview_value
+
+
+def preview(path: str, content: bytes) -> Preview:
+    return preview_file(path, RunFileResponse(content=b64encode(content).decode(), size_bytes=len(content)))
+
+
+def encode(value: Any) -> Any:
+    node = Encoder(ConstantStore()).encode(value)
+    plain = json.dumps(node)
+    add_previews(node, value)
+    assert json.dumps(strip_previews(node)) == plain
+    assert len(json.dumps(node)) < len(plain) + 8_500
+    return node
+
+
+def test_compressed_table_shows_its_first_rows() -> None:
+    found = preview("a.CSV.gz", gzip.compress(b"a,b\n" + b'1,"x,y"\n' * 100_000))
+    assert found == Preview(columns=["a", "b"], rows=[["1", "x,y"]] * 50, is_partial=True)
+
+
+def test_endless_line_is_inflated_only_in_part() -> None:
+    assert preview("a.gz", gzip.compress(b"a" * 1_000_000)) == Preview(text="a" * 16_384, is_partial=True)
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"),
+    [
+        (b"", "is empty"),
+        (b"\x1f\x8bnonsense", "is damaged"),
+        (pickle.dumps(Fraction(1, 3)), "neither text nor an image"),
+        (b"\x89PNG\r\n" + b"\x7f" * 30, "100,000,000 pixels"),
+    ],
+    ids=["empty", "gzip", "pickle", "png"],
+)
+def test_file_without_a_preview_says_why(content: bytes, problem: str) -> None:
+    assert problem in preview("a.csv", content).problem
+
+
+@pytest.mark.parametrize("text", ["<html><svg >", '<!DOCTYPE svg [<!ENTITY a "b">]><svg >'])
+def test_html_and_entities_are_text(text: str) -> None:
+    assert preview("a.svg", text.encode()) == Preview(text=text)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("module", "name"), [("pandas", "DataFrame"), ("polars", "DataFrame"), ("pyarrow", "table")])
+def test_table_in_a_result_has_its_types_and_first_rows(module: str, name: str) -> None:
+    table = getattr(import_module(module), name)({"n": [7] * 99, "text": ["x" * 999] * 99})
+    _, found = preview_value(encode({"count": 99, "rows": table}))
+    assert (found.columns, found.types[0].lower()) == (["n", "text"], "int64")
+    assert found.rows == [["7", "<999 characters>"]] * 10
+
+
+def test_object_is_described_by_its_job() -> None:
+    assert [(one.title, one.text) for one in preview_value(encode(Fraction(1, 3)))] == [("Fraction", "Fraction(1, 3)")]
+
+
+def test_preview_with_a_secret_is_dropped_without_failing_the_task() -> None:
+    node = encode([dict.fromkeys("abcdefgh", "hunter2" * 20)] * 100)
+    assert "hunter2" in json.dumps(node)
+    assert SecretRedactor(["hunter2"]).withhold_result(node) == strip_previews(node)
+
+
+@pytest.mark.parametrize("forged", [7, [1], {"rows": []}, {"title": "t", "rows": [7]}, {"title": "t", "columns": {}}])
+def test_forged_preview_is_ignored(forged: Any) -> None:
+    assert [item.title for item in preview_value({"$type": "npy", "value": "", "preview": forged})] == [""]
