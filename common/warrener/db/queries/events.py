@@ -347,12 +347,14 @@ class EventQueries(BaseQueries):
             query = query.where(is_not_excluded(wakeups.c.run, exclude))
         return self._fetch_all(TaskWakeupRow, query, {"limit": limit})
 
-    def list_entries(self, topic: str, after: int, limit: int) -> tuple[Sequence[EventJournalEntryRow], bool]:
+    def list_entries(
+        self, topic: str, after: int, limit: int, key: str | None = None
+    ) -> tuple[Sequence[EventJournalEntryRow], bool]:
         """Return the event journal's entries for a topic after an offset, and whether that is all of them.
 
         Large entries make the page shorter.
         """
-        return self._read_page(entries, after, limit, topic=topic)
+        return self._read_page(entries, after, limit, topic=topic, **({} if key is None else {"key": key}))
 
     def _read_page(self, table: Table, after: int, limit: int, **equal: Any) -> tuple[list[Any], bool]:
         lengths = self._connection.scalars(
