@@ -105,7 +105,7 @@ MATRIX = [
         "GET ~/runs/$waiting_run/tasks?wait_reason=true", "GET ~/runs/$run/tasks/work",
         "GET ~/runs/$run/tasks/work/dependencies", "GET ~/runs/$run/tasks/work/output",
         "GET ~/runs/$run/tasks/work/explanation", "GET ~/runs/$run/tasks/work/logs",
-        "GET ~/runs/$verbose_run/tasks/work/logs/full", "GET ~/runs/$run/tasks/work/logs/combined",
+        "GET ~/runs/$verbose_run/tasks/work/logs/full",
         "GET ~/runs/$run/tasks/work/logs/text", "GET ~/archived-runs/$archived_run", "GET ~/backfills/$backfill",
         "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$archived_run",
         *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert",

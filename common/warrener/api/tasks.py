@@ -244,31 +244,6 @@ class TaskDetailView(TaskView):
 
 
 class LogChunkView(ResponseModel):
-    """A chunk of one output stream, beginning at the character offset `start`.
-
-    `at` is the offset in both streams combined. Sorting the chunks of both streams by it restores the order in which
-    they were printed.
-    """
-
-    start: Int64
-    text: LongString
-    at: Int64 | None = None
-
-
-class LogPage(ResponseModel):
-    """A page of one output stream of an attempt. Continue from `next`. `open` is true if more output may follow."""
-
-    attempt: Int64
-    stream: LongString
-    chunks: ResponseList[LogChunkView]
-    next: Int64
-    open: bool
-    cached_from: LongString | None = Field(
-        default=None, description="If the task got a cached result, the run that computed it and printed this log."
-    )
-
-
-class CombinedLogChunkView(ResponseModel):
     """A chunk of stdout or stderr."""
 
     stream: LongString
@@ -278,12 +253,12 @@ class CombinedLogChunkView(ResponseModel):
     )
 
 
-class CombinedLogPage(ResponseModel):
+class LogPage(ResponseModel):
     """A page of an attempt's stdout and stderr, in the order printed. `open` is true if more output may follow."""
 
     attempt: Int64
     latest_attempt: Int64
-    chunks: ResponseList[CombinedLogChunkView]
+    chunks: ResponseList[LogChunkView]
     next_stdout: Int64
     next_stderr: Int64
     has_more: bool = Field(description="Whether the page is full, so that the next one should be read at once.")

@@ -232,10 +232,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     get_task = blocking(_CombinedClientApi.get_task)
     get_task_dependencies = blocking(_CombinedClientApi.get_task_dependencies)
     explain_task = blocking(_CombinedClientApi.explain_task)
-    get_log_page = blocking(_CombinedClientApi.get_log_page)
     get_logs = blocking(_CombinedClientApi.get_logs)
-    get_combined_log_page = blocking(_CombinedClientApi.get_combined_log_page)
-    get_log_text = blocking(_CombinedClientApi.get_log_text)
+    get_log_page = blocking(_CombinedClientApi.get_log_page)
     get_full_log_page = blocking(_CombinedClientApi.get_full_log_page)
 
     # Objects that are addressed as KIND/NAME

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from itertools import islice
-from typing import Literal, NamedTuple, TextIO, TypeVar
+from typing import NamedTuple, TextIO, TypeVar
 
 from warrener.api.descriptions.map_progress import format_map_progress, get_active_state
 from warrener.api.runs import MAX_OUTPUT_ITEMS, RunDetailView
@@ -41,7 +41,7 @@ MAX_TASK_LINES, MAX_RUN_LINES = 200, 1_000
 MAX_LINE_CHARS = 1_000
 MAX_REPEATED_CALLS = 10
 """The number of calls of one function that get their own lines in plain output."""
-STREAMS: tuple[Literal["stdout"], Literal["stderr"]] = ("stdout", "stderr")
+STREAMS = ("stdout", "stderr")
 
 _POLL_S = 1.0
 """The longest time between two updates. New output does not end a long poll, so it is fetched this often."""
@@ -269,21 +269,20 @@ class _AttemptOutput:
     task: str
     label: str
     attempt: int
-    offsets: dict[str, int] = field(default_factory=lambda: dict.fromkeys(STREAMS, 0))
+    offsets: tuple[int, int] = (0, 0)
     partial_lines: dict[str, str] = field(default_factory=lambda: dict.fromkeys(STREAMS, ""))
     line_count: int = 0
     is_open: bool = True
 
     def read(self, client: Client) -> list[str]:
         """Return the new complete lines of both streams in the order printed, and all remaining text at the end."""
-        pages = [
-            client.get_log_page(self.run, self.task, stream=name, attempt=self.attempt, start=self.offsets[name])
-            for name in STREAMS
-        ]
-        self.offsets = {page.stream: page.next for page in pages}
-        self.is_open = any(page.open for page in pages)
+        page = client.get_log_page(
+            self.run, self.task, attempt=self.attempt, stdout_start=self.offsets[0], stderr_start=self.offsets[1]
+        )
+        self.offsets, self.is_open = (page.next_stdout, page.next_stderr), page.open
         lines: list[str] = []
-        for _, stream, text in sorted((c.at or 0, page.stream, c.text) for page in pages for c in page.chunks):
+        for chunk in page.chunks:
+            stream, text = chunk.stream, chunk.text
             *complete, rest = (self.partial_lines[stream] + text).split("\n")
             lines += complete
             self.partial_lines[stream] = rest[-10 * MAX_LINE_CHARS :] if "\r" in rest else rest[: 10 * MAX_LINE_CHARS]

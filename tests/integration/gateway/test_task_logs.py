@@ -19,7 +19,7 @@ from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges, TaskChang
 from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS, MAX_LOG_HEAD_CHARS
-from warrener_services.gateway.queries.logs import build_combined_log_page
+from warrener_services.gateway.queries.logs import build_log_page
 from warrener_services.gateway.queries.runs import find_log_source
 
 
@@ -34,11 +34,11 @@ class RunningTask:
         await self.store.transact(lambda tx: tx.write(ChangeSet(attempts=AttemptChanges(logs=rows))))
 
     async def get(self, route: str, **query: Any) -> httpx.Response:
-        response = await self.http.get(f"/api/v1/runs/{self.run}/tasks/a/logs/{route}", params=query, timeout=90)
+        response = await self.http.get(f"/api/v1/runs/{self.run}/tasks/a/logs{route}", params=query, timeout=90)
         return response.raise_for_status()
 
     async def read(self, **query: Any) -> Any:
-        return (await self.get("combined", **query)).json()
+        return (await self.get("", **query)).json()
 
 
 @pytest.fixture
@@ -56,14 +56,14 @@ async def test_streams_are_merged_without_overlaps_and_with_their_gaps(task: Run
     expected = [("stdout", "one\n", 0), ("stderr", "two\n", 0), ("stdout", "3\n", 0), ("stdout", "end\n", 3)]
     assert [tuple(chunk.values()) for chunk in (await task.read())["chunks"]] == expected
     assert [chunk["text"] for chunk in (await task.read(tail=9))["chunks"]] == ["wo\n", "3\n", "end\n"]
-    assert (await task.get("text")).text == "one\ntwo\n3\n\n[3 characters are missing here]\nend\n"
-    assert (await task.get("text", stream="stderr")).text == "two\n"
+    assert (await task.get("/text")).text == "one\ntwo\n3\n\n[3 characters are missing here]\nend\n"
+    assert (await task.get("/text", stream="stderr")).text == "two\n"
 
     def read_in_pages(tx: Transaction, limit: int) -> list[tuple[str, str, int]]:
         (row,) = tx.tasks.load([TaskRef(task.run, 0)]).values()
         found, starts = [], {"stdout": 0, "stderr": 0}
         while True:
-            page = build_combined_log_page(tx, row, find_log_source(row, None), starts, limit)
+            page = build_log_page(tx, row, find_log_source(row, None), starts, limit)
             found += [(chunk.stream, chunk.text, chunk.missing) for chunk in page.chunks]
             starts = {"stdout": page.next_stdout, "stderr": page.next_stderr}
             if not page.has_more:
@@ -92,13 +92,13 @@ async def test_client_reads_a_log_in_pages_and_as_text(task: RunningTask, client
         ({"stdout_start": 4}, ["two\n"]),
         ({"tail": 2}, ["o\n"]),
     ):
-        assert [chunk.text for chunk in (await client.get_combined_log_page(task.run, "a", **query)).chunks] == texts
-    assert [await client.get_log_text(task.run, "a", stream=name) for name in (None, "stderr")] == [
+        assert [chunk.text for chunk in (await client.get_log_page(task.run, "a", **query)).chunks] == texts
+    assert [await client.get_logs(task.run, "a", stream=name) for name in (None, "stderr")] == [
         "one\ntwo\n",
         "two\n",
     ]
     with pytest.raises(NotFoundError):
-        await client.get_log_text(task.run, "b")
+        await client.get_logs(task.run, "b")
 
 
 async def test_log_says_when_its_worker_has_stopped_sending(task: RunningTask) -> None:
@@ -107,4 +107,4 @@ async def test_log_says_when_its_worker_has_stopped_sending(task: RunningTask) -
     assert not (await task.read(tail=1))["live_limit_reached"]
     await task.write(("stderr", 0, "x" * MAX_LOG_CHUNK_CHARS, starts[-1]))
     assert (await task.read(tail=1))["live_limit_reached"]
-    assert (await task.get("text")).text.endswith("x\n[the rest of the log is available when the attempt ends]\n")
+    assert (await task.get("/text")).text.endswith("x\n[the rest of the log is available when the attempt ends]\n")

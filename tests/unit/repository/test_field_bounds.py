@@ -116,7 +116,7 @@ def test_every_message_and_api_field_is_bounded() -> None:
 
 def test_every_request_parameter_is_bounded() -> None:
     found = parameters()
-    assert {"get_log_page(name)", "get_log_page(start)", "list_alerts(before)", "pause_worker(name)"} <= {
+    assert {"get_log_page(name)", "get_full_log_page(start)", "list_alerts(before)", "pause_worker(name)"} <= {
         place for place, _ in found
     }
     in_heads = {"str", "list"}  # These are bounded by the 64 KiB limit on the request line and headers.

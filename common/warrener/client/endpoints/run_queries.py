@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import TIMEOUT_S, HttpRequest, as_list, build_path, build_results_request
@@ -153,24 +153,31 @@ class RunQueryApi(ClientApiBase):
         run: str,
         task: str,
         *,
-        stream: Literal["stdout", "stderr"] = "stdout",
         attempt: int | None = None,
-        start: int = 0,
+        stdout_start: int = 0,
+        stderr_start: int = 0,
+        tail: int | None = None,
+        wait_s: float = 0,
     ) -> LogPage:
-        """Return a page of a task's log.
+        """Return a page of a task's stdout and stderr, in the order in which they were printed.
 
         Args:
             run: The ID of the run.
             task: The name of the task.
-            stream: The output stream to read.
             attempt: The number of the attempt. The default is the latest attempt.
-            start: The offset in characters at which to start.
+            stdout_start: The `next_stdout` value of the previous page.
+            stderr_start: The `next_stderr` value of the previous page.
+            tail: The number of characters to return from the end of the log instead.
+            wait_s: The maximum time to wait for output in seconds, up to 60.
 
         Returns:
-            The page. While its `open` field is true, more output may follow at the offset `next`.
+            The page. While its `open` field is true, more output may follow.
         """
+        starts = {"stdout_start": stdout_start, "stderr_start": stderr_start}
+        query = {"attempt": attempt, **starts, "tail": tail, "wait_s": wait_s or None}
         path = build_path("runs", run, "tasks", task, "logs")
-        return await self._query("tasks.LogPage", path, stream=stream, attempt=attempt, start=start)
+        request = HttpRequest("GET", path, query, timeout_s=TIMEOUT_S + wait_s)
+        return self._parse("tasks.LogPage", await self._connection.send(request))
 
     async def get_full_log_page(
         self, run: str, task: str, *, attempt: int | None = None, start: int = 0

@@ -29,7 +29,6 @@ from warrener.api.runs import (
 )
 from warrener.api.tables import MAX_ROWS, RowList, TableRow, render_fields
 from warrener.api.tasks import (
-    CombinedLogPage,
     RunExplanationView,
     StatsView,
     TaskDependenciesView,
@@ -45,7 +44,6 @@ from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.requests import (
     LARGE_TIMEOUT_S,
     LONG_POLL_S,
-    TIMEOUT_S,
     HttpRequest,
     as_dict,
     as_list,
@@ -574,54 +572,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         )
 
     async def get_logs(
-        self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
+        self, run: str, task: str, *, stream: Literal["stdout", "stderr"] | None = "stdout", attempt: int | None = None
     ) -> str:
-        """Return everything that a task has written to one stream so far, by default in its latest attempt."""
-        if run == LAST_RUN_NAME:  # Read all pages from the same run, even if another is submitted meanwhile.
-            run = (await self.get_status(run, max_tasks=0)).id
-        chunks: list[str] = []
-        start = 0
-        while True:
-            page = await self.get_log_page(run, task, stream=stream, attempt=attempt, start=start)
-            if not page.chunks:
-                return "".join(chunks)
-            chunks += [chunk.text for chunk in page.chunks]
-            start = page.next
-
-    async def get_combined_log_page(
-        self,
-        run: str,
-        task: str,
-        *,
-        attempt: int | None = None,
-        stdout_start: int = 0,
-        stderr_start: int = 0,
-        tail: int | None = None,
-        wait_s: float = 0,
-    ) -> CombinedLogPage:
-        """Return a page of a task's stdout and stderr, in the order in which they were printed.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            attempt: The number of the attempt. The default is the latest attempt.
-            stdout_start: The `next_stdout` value of the previous page.
-            stderr_start: The `next_stderr` value of the previous page.
-            tail: The number of characters to return from the end of the log instead.
-            wait_s: The maximum time to wait for output in seconds, up to 60.
-
-        Returns:
-            The page. While its `open` field is true, more output may follow.
-        """
-        starts = {"stdout_start": stdout_start, "stderr_start": stderr_start}
-        query = {"attempt": attempt, **starts, "tail": tail, "wait_s": wait_s or None}
-        path = build_path("runs", run, "tasks", task, "logs", "combined")
-        return await self._send(CombinedLogPage, HttpRequest("GET", path, query, timeout_s=TIMEOUT_S + wait_s))
-
-    async def get_log_text(
-        self, run: str, task: str, *, attempt: int | None = None, stream: Literal["stdout", "stderr"] | None = None
-    ) -> str:
-        """Return a task's whole log, as the web UI downloads it. A very long log is read from the job's site.
+        """Return everything that a task has printed so far. A very long log is read from the job's site.
 
         A line in square brackets marks each place where text is missing. The log is held in memory; to read it in
         parts, use `get_full_log_page`.
@@ -629,8 +582,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         Args:
             run: The ID of the run.
             task: The name of the task.
+            stream: The output stream to read, or `None` for both in the order in which they were printed.
             attempt: The number of the attempt. The default is the latest attempt.
-            stream: The output stream to read. The default is both, in the order in which they were printed.
 
         Raises:
             NotFoundError: If the run, the task or the attempt does not exist.

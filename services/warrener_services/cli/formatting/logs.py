@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import sys
-import time
-from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
+from warrener.client.requests import LONG_POLL_S
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.task_kinds import TaskKind
@@ -20,48 +19,12 @@ if TYPE_CHECKING:
 
 Stream = Literal["stdout", "stderr"]
 
-_POLL_INTERVAL_S = 0.5
-_MAX_REORDER_WAITS = 10
-"""The maximum number of polls to wait for a missing earlier chunk, which may have been lost."""
 
-
-@dataclass(slots=True)
-class _AttemptLogReader:
-    """Reads one output stream of an attempt, and buffers the chunks that have not been printed yet."""
-
-    name: Stream
-    as_json: bool = False
-    next: int = 0
-    printed_offset: int = 0
-    open: bool = True
-    cached_from: str | None = None
-    chunks: deque[LogChunkView] = field(default_factory=deque)
-
-    def read(self, client: RunReader, run: str, task: str, attempt: int | None) -> int:
-        """Fetch all available chunks, and return the number of the attempt that they belong to."""
-        while True:
-            page = client.get_log_page(run, task, stream=self.name, attempt=attempt, start=self.next)
-            attempt, self.next, self.open = page.attempt, page.next, page.open
-            self.chunks += page.chunks
-            self.cached_from = page.cached_from
-            if not page.chunks:
-                return attempt
-
-    def print_next(self) -> int | None:
-        """Print the first buffered chunk, and return its end offset in the combined output of both streams."""
-        chunk = self.chunks.popleft()
-        if chunk.start > self.printed_offset and not self.as_json:
-            print_stderr(f"\n[{chunk.start - self.printed_offset} characters of {self.name} are missing here]")
-        _write_chunk(self.name, chunk, as_json=self.as_json)
-        self.printed_offset = chunk.start + len(chunk.text)
-        return None if chunk.at is None else chunk.at + len(chunk.text)
-
-
-def _write_chunk(stream: str, chunk: LogChunkView | FullLogChunkView, *, as_json: bool) -> None:
+def _write_chunk(chunk: LogChunkView | FullLogChunkView, *, as_json: bool) -> None:
     """Write a chunk to its original stream, or as a JSON line to stdout."""
-    out = sys.stdout if stream == "stdout" or as_json else sys.stderr
+    out = sys.stdout if chunk.stream == "stdout" or as_json else sys.stderr
     if as_json:
-        out.write(format_json({"stream": stream} | chunk.model_dump(mode="json")) + "\n")
+        out.write(format_json(chunk) + "\n")
     else:
         out.write(strip_control_characters(chunk.text))
     out.flush()  # The next chunk may go to the other stream, and both may share a terminal.
@@ -86,22 +49,21 @@ def print_logs(
     as_json: bool,
 ) -> None:
     """Print an attempt's stdout, stderr or both. With `follow`, continue until it can produce no more output."""
-    run, chosen = _pin_run(client, run), attempt
-    readers = [_AttemptLogReader(name, as_json) for name in streams]
-    end = waited = 0
+    run, is_empty = _pin_run(client, run), True
+    read = partial(client.get_log_page, run, task, wait_s=LONG_POLL_S if follow else 0)
+    page = read(attempt=attempt)
     while True:
-        for reader in readers:
-            chosen = reader.read(client, run, task, chosen)
-        more = follow and any(reader.open for reader in readers)
-        before = end
-        end = _print_interleaved(readers, end, wait=more and len(readers) > 1 and waited < _MAX_REORDER_WAITS)
-        waited = waited + 1 if end == before and any(reader.chunks for reader in readers) else 0
-        if not more:
+        for chunk in (chunk for chunk in page.chunks if chunk.stream in streams):
+            if chunk.missing and not as_json:
+                print_stderr(f"\n[{chunk.missing} characters of {chunk.stream} are missing here]")
+            _write_chunk(chunk, as_json=as_json)
+            is_empty = False
+        if not (page.open if follow else page.has_more):
             break
-        time.sleep(_POLL_INTERVAL_S)
-    if (producer := readers[0].cached_from) is not None:
+        page = read(attempt=page.attempt, stdout_start=page.next_stdout, stderr_start=page.next_stderr)
+    if (producer := page.cached_from) is not None:
         print_stderr(f"{format_one_line(task)} was cached. Its log is from run {producer}, which computed the result.")
-    elif not any(reader.printed_offset for reader in readers):
+    elif is_empty:
         print_stderr(_explain_empty_log(client.get_task(run, task), attempt))
 
 
@@ -116,21 +78,6 @@ def _explain_empty_log(task: TaskDetailView, attempt: int | None) -> str:
     return f"{name} has printed nothing{'' if attempt is None else f' in attempt {attempt}'}."
 
 
-def _print_interleaved(readers: Sequence[_AttemptLogReader], end: int, *, wait: bool) -> int:
-    """Print the buffered stdout and stderr chunks in the order in which the task wrote them.
-
-    `end` is the offset in the combined output up to which the log has been printed. The new offset is returned.
-
-    With `wait`, stop at a gap, because the missing chunk may still arrive.
-    """
-    while pending := [reader for reader in readers if reader.chunks]:
-        first = min(pending, key=lambda reader: reader.chunks[0].at or 0)
-        if wait and (first.chunks[0].at or 0) > end:
-            break
-        end = first.print_next() or end
-    return end
-
-
 def print_full_log(
     client: RunReader, run: str, task: str, *, streams: Sequence[Stream], attempt: int | None, as_json: bool
 ) -> None:
@@ -141,5 +88,5 @@ def print_full_log(
         page = client.get_full_log_page(run, task, attempt=attempt, start=start)
         for chunk in page.chunks:
             if chunk.stream in streams:
-                _write_chunk(chunk.stream, chunk, as_json=as_json)
+                _write_chunk(chunk, as_json=as_json)
         attempt, start = page.attempt, page.next

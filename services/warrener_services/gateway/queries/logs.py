@@ -3,42 +3,24 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from itertools import islice
 
-from warrener.api.tasks import CombinedLogChunkView, CombinedLogPage, LogChunkView, LogPage
+from warrener.api.tasks import LogChunkView, LogPage
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.db.base import Transaction
-from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS
 from warrener_services.gateway.queries.runs import LogSource, find_log_source
 
 STREAMS = ("stdout", "stderr")
-COMBINED_PAGE_CHUNKS = 2_000
+_PAGE_CHUNKS = 2_000
 
 
 def build_log_page(
-    tx: Transaction, task: TaskRow, attempt: int | None, *, stream: str, start: int, limit: int
+    tx: Transaction, task: TaskRow, source: LogSource, starts: Mapping[str, int], limit: int = _PAGE_CHUNKS
 ) -> LogPage:
-    """Build a page of one stream of a log. Raise `NotFoundError` if the task has no such attempt."""
-    source = find_log_source(task, attempt)
-    rows = _list_chunks(tx, source, stream, start, limit)
-    chunks = list(_trim_overlaps(rows, start))
-    return LogPage(
-        attempt=source.number,
-        stream=stream,
-        chunks=chunks,
-        next=chunks[-1].start + len(chunks[-1].text) if chunks else start,
-        open=len(rows) == limit or _is_open(task, source),
-        cached_from=source.ref.run if source.is_cached else None,
-    )
-
-
-def build_combined_log_page(
-    tx: Transaction, task: TaskRow, source: LogSource, starts: Mapping[str, int], limit: int = COMBINED_PAGE_CHUNKS
-) -> CombinedLogPage:
     """Build a page of both streams of a log, in the order in which they were printed.
 
     Args:
@@ -49,15 +31,18 @@ def build_combined_log_page(
         starts: The offset at which to start, for each stream.
         limit: The maximum number of chunks.
     """
-    rows = [_list_chunks(tx, source, stream, starts[stream], limit) for stream in STREAMS]
+    attempt = None if source.is_driver else source.ref.attempt
+    rows = [tx.diagnostics.list_log_chunks(source.ref.task, attempt, name, starts[name], limit) for name in STREAMS]
     offsets, chunks = dict(starts), []
     for row in islice(heapq.merge(*rows, key=lambda row: row.at or 0), limit):
-        for part in _trim_overlaps([row], offsets[row.stream]):
-            missing = part.start - offsets[row.stream]
-            chunks.append(CombinedLogChunkView(stream=row.stream, text=part.text, missing=missing))
-            offsets[row.stream] = part.start + len(part.text)
-    has_more, is_open = sum(map(len, rows)) >= limit, _is_open(task, source)
-    return CombinedLogPage(
+        # Chunks can overlap, because a restarted worker may split the same log differently.
+        gap = row.start - offsets[row.stream]
+        if text := row.text[max(0, -gap) :]:
+            chunks.append(LogChunkView(stream=row.stream, text=text, missing=max(0, gap)))
+            offsets[row.stream] = row.start + len(row.text)
+    has_more = sum(map(len, rows)) >= limit
+    is_open = source.number >= task.visible_attempt and task.state not in FINAL_TASK_STATES
+    return LogPage(
         attempt=source.number,
         latest_attempt=find_log_source(task, None).number,
         chunks=chunks,
@@ -70,11 +55,11 @@ def build_combined_log_page(
     )
 
 
-def build_log_tail(tx: Transaction, task: TaskRow, source: LogSource, max_chars: int) -> CombinedLogPage:
+def build_log_tail(tx: Transaction, task: TaskRow, source: LogSource, max_chars: int) -> LogPage:
     """Build a page with the last `max_chars` characters of a log."""
     starts = {stream: max(0, size - max_chars) for stream, size in get_log_sizes(tx, source).items()}
-    page = build_combined_log_page(tx, task, source, starts, limit=4 * max_chars)  # Chunks can overlap.
-    chunks: list[CombinedLogChunkView] = []
+    page = build_log_page(tx, task, source, starts, limit=4 * max_chars)  # Chunks can overlap.
+    chunks: list[LogChunkView] = []
     for chunk in reversed(page.chunks):
         if max_chars > 0:
             chunks.append(chunk.model_copy(update={"text": chunk.text[-max_chars:]}))
@@ -87,22 +72,3 @@ def get_log_sizes(tx: Transaction, source: LogSource) -> dict[str, int]:
     if source.is_driver:
         return tx.diagnostics.get_total_log_sizes(source.ref.task)
     return tx.diagnostics.get_log_sizes(TaskRef(source.ref.run, source.ref.n), source.ref.attempt)
-
-
-def _list_chunks(tx: Transaction, source: LogSource, stream: str, start: int, limit: int) -> Sequence[LogChunkRow]:
-    attempt = None if source.is_driver else source.ref.attempt
-    return tx.diagnostics.list_log_chunks(source.ref.task, attempt, stream, start, limit)
-
-
-def _is_open(task: TaskRow, source: LogSource) -> bool:
-    return source.number >= task.visible_attempt and task.state not in FINAL_TASK_STATES
-
-
-def _trim_overlaps(chunks: Sequence[LogChunkRow], start: int) -> Iterator[LogChunkView]:
-    """Yield the chunks without overlapping text. A restarted worker may split the same log into different chunks."""
-    for chunk in chunks:
-        known = max(0, start - chunk.start)
-        if known < len(chunk.text):
-            at = None if chunk.at is None else chunk.at + known
-            yield LogChunkView(start=chunk.start + known, text=chunk.text[known:], at=at)
-            start = chunk.start + len(chunk.text)

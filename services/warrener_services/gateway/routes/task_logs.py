@@ -12,8 +12,8 @@ from fastapi import Query, Request
 from fastapi.responses import StreamingResponse
 from pydantic import Field
 
-from warrener.api.base import MAX_PAGE_SIZE, RequestModel
-from warrener.api.tasks import CombinedLogPage, FullLogPageView, LogPage
+from warrener.api.base import RequestModel
+from warrener.api.tasks import FullLogPageView, LogPage
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import MAX_INT32
 from warrener.db.base import Transaction
@@ -22,7 +22,6 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.full_logs import fetch_full_log_page
 from warrener_services.gateway.long_polling import FALLBACK_POLL_S
 from warrener_services.gateway.queries.logs import (
-    build_combined_log_page,
     build_log_page,
     build_log_tail,
     get_log_sizes,
@@ -33,7 +32,6 @@ from warrener_services.gateway.routes.tasks import AttemptParam
 
 router = create_router(prefix="/runs/{run}", tags=["tasks"])
 
-_DEFAULT_LOG_CHUNKS = 200
 _MAX_TAIL_CHARS = 64 * 1024
 _POLL_INTERVAL_S = 0.1
 """How often a waiting request looks for new output. Events would cost the schedulers time even if nobody is waiting."""
@@ -41,7 +39,7 @@ _FULL_RATE_FOLLOWERS = 8
 """Above this number of waiting requests, each one looks less often, so that the total cost stays constant."""
 
 
-class CombinedLogRequest(RequestModel):
+class LogRequest(RequestModel):
     """The part of a log to read."""
 
     attempt: AttemptParam = None
@@ -52,30 +50,6 @@ class CombinedLogRequest(RequestModel):
     )
     wait_s: float = Field(
         default=0, ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for output."
-    )
-
-
-@router.get("/tasks/{name:task}/logs", summary="Read the log of a task")
-async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
-    run: RunIdParam,
-    name: TaskNameParam,
-    gateway: GatewayDep,
-    stream: Literal["stdout", "stderr"] = "stdout",
-    attempt: AttemptParam = None,
-    start: Annotated[
-        int, Query(ge=0, le=MAX_INT32, description="The offset to start from. Pass `next` from the previous page.")
-    ] = 0,
-    limit: Annotated[
-        int, Query(ge=1, le=MAX_PAGE_SIZE, description="The maximum number of log chunks to return.")
-    ] = _DEFAULT_LOG_CHUNKS,
-) -> LogPage:
-    """Return one page of chunks from a task's log.
-
-    The text is not filtered, so remove control characters before you display it. To get the next page, pass `next` as
-    `start`. When `open` is false, you have reached the end of the log.
-    """
-    return await gateway.read(
-        lambda tx: build_log_page(tx, find_task(tx, run, name)[1], attempt, stream=stream, start=start, limit=limit)
     )
 
 
@@ -96,14 +70,14 @@ async def get_full_log_page(
     return await fetch_full_log_page(gateway, run, name, attempt, start)
 
 
-@router.get("/tasks/{name:task}/logs/combined", summary="Read or follow both streams of a task's log")
-async def get_combined_log_page(
+@router.get("/tasks/{name:task}/logs", summary="Read or follow both streams of a task's log")
+async def get_log_page(
     run: RunIdParam,
     name: TaskNameParam,
-    query: Annotated[CombinedLogRequest, Query()],
+    query: Annotated[LogRequest, Query()],
     request: Request,
     gateway: GatewayDep,
-) -> CombinedLogPage:
+) -> LogPage:
     """Return one page of stdout and stderr, in the order in which they were printed.
 
     With `wait_s`, the response is delayed until there is output, the log is closed, or the time is up. To follow a log,
@@ -112,12 +86,12 @@ async def get_combined_log_page(
     """
     starts = {"stdout": query.stdout_start, "stderr": query.stderr_start}
 
-    def read(tx: Transaction) -> tuple[LogSource, CombinedLogPage]:
+    def read(tx: Transaction) -> tuple[LogSource, LogPage]:
         _, task = find_task(tx, run, name)
         source = find_log_source(task, query.attempt)
         if query.tail is not None:
             return source, build_log_tail(tx, task, source, query.tail)
-        return source, build_combined_log_page(tx, task, source, starts)
+        return source, build_log_page(tx, task, source, starts)
 
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + (query.wait_s if query.tail is None else 0)
@@ -188,8 +162,8 @@ async def _iter_stored_log(
 ) -> AsyncIterator[str]:
     starts = {"stdout": 0, "stderr": 0}
 
-    def read(tx: Transaction) -> CombinedLogPage:
-        return build_combined_log_page(tx, find_task(tx, run, name)[1], source, starts)
+    def read(tx: Transaction) -> LogPage:
+        return build_log_page(tx, find_task(tx, run, name)[1], source, starts)
 
     while True:
         page = await gateway.read(read)

@@ -13,7 +13,7 @@ from fastapi import Request
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import NotFoundError
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes.task_logs import CombinedLogRequest, get_combined_log_page
+from warrener_services.gateway.routes.task_logs import LogRequest, get_log_page
 from warrener_services.gateway.web.live import is_live_render
 
 _TAIL_CHARS = 16 * 1024
@@ -45,9 +45,9 @@ async def load_log(request: Request, gateway: GatewayContext, run: str, task: st
 
 async def load_log_tail(request: Request, gateway: GatewayContext, run: str, task: str, attempt: int | None) -> str:
     """Return the last lines of a log without control characters, or an empty string if the log does not exist."""
-    query = CombinedLogRequest(attempt=attempt, tail=_TAIL_CHARS)
+    query = LogRequest(attempt=attempt, tail=_TAIL_CHARS)
     try:
-        page = await get_combined_log_page(run, task, query, request, gateway)
+        page = await get_log_page(run, task, query, request, gateway)
     except NotFoundError:
         return ""
     text = "".join(chunk.text for chunk in page.chunks)

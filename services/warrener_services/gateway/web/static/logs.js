@@ -237,7 +237,7 @@ async function fetchPage(previous, wait, signal) {
     stderr_start: previous?.next_stderr ?? 0,
     wait_s: wait,
   });
-  const response = await fetch(`${viewer.dataset.logsUrl}/combined?${query}`, {
+  const response = await fetch(`${viewer.dataset.logsUrl}?${query}`, {
     signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_TIMEOUT_MS)]),
   });
   if (response.status === 401) throw new LogRequestError("Your session has ended, so the log is not updated.");
