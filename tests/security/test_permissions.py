@@ -516,6 +516,6 @@ async def test_maintainer_cannot_run_commands_under_the_owners_cluster_account(s
     site.tokens["ada"] = bearer(await create_user(site.store, "ada", {PROJECT: "submitter"}))
     run, body = await site.submit(GATE, "deferred", "ada"), {"workflow": GATE}
     await site.call("maintainer", f"POST /runs/{run}/change", {"priority": 2})
-    await site.call("ada", f"POST /runs/{run}/cancel?wait_s=30")
+    await site.cancel(run, "ada")
     assert (await site.send("maintainer", f"POST /runs/{run}/rerun", body)).status_code == 403
     await site.call("ada", f"POST /runs/{run}/rerun", body)

@@ -435,17 +435,15 @@ async def test_nobody_acts_for_a_disabled_user(connect: Connect) -> None:
     assert (await portal.deploy(WORKFLOW, owner="portal")).owner == "portal"
 
 
-async def test_cancellation_names_its_user_and_stops_waiting_at_a_revocation(gateway: Gateway) -> None:
+async def test_cancellation_names_its_user(gateway: Gateway) -> None:
     token = await create_user(gateway.store, "ada", {"red": "submitter"})
     async with asyncio.TaskGroup() as tasks:
         writing = tasks.create_task(gateway.context.submission_writer.run())
         run = (await gateway.call(token, "POST /runs", 202, workflow=WORKFLOW))["runs"][0]["id"]
         writing.cancel()
-        waiting = tasks.create_task(gateway.call(token, f"POST /runs/{run}/cancel?wait_s=60", 202))
-        (command,) = await wait_until(lambda: gateway.store.read(lambda tx: tx.commands.list_by_run(run)), bool)
-        assert command.actor == "ada"
-        await gateway.store.transact(REVOCATIONS["role"])
-        await asyncio.wait_for(waiting, 40)
+    await gateway.call(token, f"POST /runs/{run}/cancel", 202)
+    (command,) = await gateway.store.read(lambda tx: tx.commands.list_by_run(run))
+    assert command.actor == "ada"
 
 
 async def test_leaving_a_project_applies_to_the_next_request(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -99,8 +99,13 @@ class TwoProjects:
         await self.call("admin", f"POST /runs/{(run := await self.new_run())}/pause", {})
         return run
 
+    async def cancel(self, run: str, caller: str = "admin") -> None:
+        """Cancel a run unless it has finished, and wait for its end."""
+        await self.send(caller, f"POST /runs/{run}/cancel")
+        assert await self.call(caller, "POST /runs/results", {"runs": [run], "wait": 60})
+
     async def new_cancelled_run(self) -> str:
-        await self.call("admin", f"POST /runs/{(run := await self.new_run())}/cancel?wait_s=60")
+        await self.cancel(run := await self.new_run())
         return run
 
     async def new_driven_run(self) -> str:
@@ -224,7 +229,7 @@ async def start_two_projects(state: Path, **settings: Any) -> AsyncIterator[TwoP
             yield site
         finally:
             for _, _, running, _ in site.run_ids.values():
-                await site.send("admin", f"POST /runs/{running}/cancel?wait_s=60")
+                await site.cancel(running)
 
 
 async def _add_callers(site: TwoProjects) -> None:

@@ -8,7 +8,7 @@ their own result.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -37,24 +37,29 @@ register_crash_points(
 
 
 async def submit_run_command(
-    gateway: GatewayContext, action: CommandAction, request: RunCommandRequest, detail: Mapping[str, Json],
-    prepare: Callable[[Transaction], RunRow],
-) -> RunCommandResponse:  # fmt: skip
+    gateway: GatewayContext,
+    prefix: str,
+    action: CommandAction,
+    request: RunCommandRequest,
+    detail: Mapping[str, Json] = {},
+) -> RunCommandResponse:
     """Store a command for a run, such as pause or rerun, and wait briefly for the run's scheduler to apply it.
 
     The response contains the run, and says why the command is still pending if it has not been applied.
 
-    `prepare` finds and checks the run in the transaction that stores the command.
-
     Raises:
-        ConflictError: If the scheduler rejects the command.
+        NotFoundError: If the run, or one of the `tasks` in `detail`, does not exist.
+        ConflictError: If the run's state does not allow the command, or the scheduler rejects it.
     """
     ticket = new_token(gateway.rng)
     actor = format_actor(request.name)
     command_fields = (gateway.clock.now(), request.reason or None, dump_json({**detail, TICKET_FIELD: ticket}), actor)
 
     def write(tx: Transaction) -> tuple[RunRow, RunView, bool]:
-        run = prepare(tx)
+        run = find_run(tx, prefix)
+        if problem := check_run_state(run, action):
+            raise ConflictError(problem)
+        check_task_names(tx, run, detail.get("tasks", []))
         tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run.id, action, *command_fields)])))
         return (
             run,
@@ -149,23 +154,3 @@ def _format_unprocessed(run: RunId, cause: str) -> str:
 
 def _build_view(tx: Transaction, run: RunRow) -> RunView:
     return build_run_view(run, resume_pending=is_resume_pending(tx, run))
-
-
-async def check_and_submit_command(  # noqa: PLR0917 - the parts of a run command
-    gateway: GatewayContext,
-    prefix: str,
-    action: CommandAction,
-    request: RunCommandRequest,
-    detail: dict[str, Json] | None = None,
-    tasks: list[str] | None = None,
-) -> RunCommandResponse:
-    """Check that a run's state allows a command and that its tasks exist, and pass the command to its scheduler."""
-
-    def prepare(tx: Transaction) -> RunRow:
-        run = find_run(tx, prefix)
-        if problem := check_run_state(run, action):
-            raise ConflictError(problem)
-        check_task_names(tx, run, tasks or [])
-        return run
-
-    return await submit_run_command(gateway, action, request, detail or {}, prepare)

@@ -10,7 +10,6 @@ import pytest
 from typer.testing import CliRunner
 
 from tests.support.gateway import NOW, WORKFLOW, set_run_state
-from tests.support.waiting import wait_until
 from warrener.api.runs import RunRequest, RunView
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import get_control_queue
@@ -53,14 +52,6 @@ async def test_cli_cancels_many_runs_in_one_request(
     assert (done.exit_code, "there is no run 0000" in done.stderr) == (2, True)
     done = await asyncio.to_thread(CliRunner().invoke, app, ["cancel", first, "--json"])
     assert [RunView.model_validate(run).id for run in json.loads(done.stdout)] == [first]
-
-
-async def test_cancel_can_wait_for_run_to_finish(client: AsyncClient, raw: httpx.AsyncClient, store: Store) -> None:
-    run = await client.submit(WORKFLOW)
-    waiting = asyncio.create_task(raw.post(f"/api/v1/runs/{run.id}/cancel?wait_s=30", timeout=60))
-    await wait_until(lambda: store.read(lambda tx: tx.commands.list_pending(range(16), 10)))
-    await set_run_state(store, run.id, "cancelled")
-    assert (await waiting).json()["state"] == "cancelled"
 
 
 async def test_cancel_is_stored_as_run_command(client: AsyncClient, store: Store) -> None:

@@ -31,13 +31,13 @@ from warrener_services.gateway.kinds.base import (
 )
 from warrener_services.gateway.linked_runs import is_python_run
 from warrener_services.gateway.queries.runs import build_views, find_run
-from warrener_services.gateway.run_commands import check_and_submit_command, check_run_state
+from warrener_services.gateway.run_commands import check_run_state, submit_run_command
 
 
 @handles("pause", "run")
 async def pause_run(request: KindRequest, fields: PauseRequest) -> RunCommandResponse:
     """Pause a run, given by its ID, a unique prefix of it, or `last`. Running tasks continue."""
-    return await check_and_submit_command(request.gateway, request.name, "pause", _build_run_command(fields))
+    return await submit_run_command(request.gateway, request.name, "pause", _build_run_command(fields))
 
 
 @handles("resume", "run")
@@ -54,10 +54,8 @@ async def resume_run(request: KindRequest, fields: PauseRequest) -> RunCommandRe
                 f"run {run.id} cannot be resumed, because {changes.summary}; use `warrener cancel {run.id}`, "
                 f"and then `warrener rerun {run.id}`"
             )
-        await check_and_submit_command(
-            gateway, run.id, "rerun", command, {"tasks": [], "cancel": True, **changes.detail}
-        )
-    response = await check_and_submit_command(gateway, run.id, "resume", command)
+        await submit_run_command(gateway, run.id, "rerun", command, {"tasks": [], "cancel": True, **changes.detail})
+    response = await submit_run_command(gateway, run.id, "resume", command)
     return response.model_copy(update={"changes": changes.summary})
 
 

@@ -31,7 +31,7 @@ from warrener_services.gateway.queries.runs import (
     get_task,
 )
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
-from warrener_services.gateway.run_commands import check_and_submit_command, check_run_state, submit_run_command
+from warrener_services.gateway.run_commands import check_run_state, submit_run_command
 from warrener_services.gateway.submission_admission import (
     check_cluster_account,
     enforce_policies,
@@ -69,7 +69,7 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
         await check_definition(gateway, found, check_files=request.fresh_items)
     elif not check_run_state(found, "rerun"):
         changes = await find_changed_inputs(gateway, found)
-    response = await check_and_submit_command(gateway, run, "rerun", request, detail | changes.detail, request.tasks)
+    response = await submit_run_command(gateway, run, "rerun", request, detail | changes.detail)
     return response.model_copy(update={"changes": changes.summary})
 
 
@@ -104,7 +104,7 @@ async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep
         params = {**json.loads(found.params), **request.params}
         await enforce_policies(gateway, await validate_like_run(gateway, found, json.loads(text), params))
         detail["params"] = request.params
-    return await check_and_submit_command(gateway, found.id, "change", request, detail, tasks)
+    return await submit_run_command(gateway, found.id, "change", request, detail)
 
 
 @router.post("/drive", status_code=202, summary="Supply the tasks or the result of a run that has a driver")
@@ -127,7 +127,7 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
         batch = await validate_like_run(gateway, found, definition, json.loads(found.params))
         await enforce_policies(gateway, batch)
         detail["definition"] = batch.definition.definition
-    return await submit_run_command(gateway, "drive", request, detail, lambda tx: find_run(tx, found.id))
+    return await submit_run_command(gateway, found.id, "drive", request, detail)
 
 
 @router.post("/skip", status_code=202, summary="Skip a task")
@@ -144,13 +144,13 @@ async def skip(run: RunIdParam, request: SkipTaskRequest, gateway: GatewayDep) -
         else None
     )
     detail: dict[str, Json] = {"tasks": [request.task], "succeeded": request.succeeded, "output": output}
-    return await check_and_submit_command(gateway, run, "skip", request, detail, [request.task])
+    return await submit_run_command(gateway, run, "skip", request, detail)
 
 
 @router.post("/throttle", status_code=202, summary="Change how many of a run's tasks may be active at once")
 async def throttle(run: RunIdParam, request: ThrottleRunRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Change the `max_parallel` with which a run was submitted. Tasks that are already active continue."""
-    return await check_and_submit_command(gateway, run, "throttle", request, {"max_parallel": request.max_parallel})
+    return await submit_run_command(gateway, run, "throttle", request, {"max_parallel": request.max_parallel})
 
 
 @router.post("/approve", status_code=202, summary="Approve or reject a task that is waiting for approval")
@@ -164,7 +164,7 @@ async def approve(run: RunIdParam, request: ApprovalRequest, gateway: GatewayDep
         answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_run(tx, run), request))
         _check_output_size(answer, "answer")
         detail |= {} if answer is None else {"answer": answer}
-    return await check_and_submit_command(gateway, run, action, request, detail, [request.task])
+    return await submit_run_command(gateway, run, action, request, detail)
 
 
 def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalRequest) -> dict[str, Json] | None:

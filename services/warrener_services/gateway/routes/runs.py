@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from fastapi import Path, Query, Response
 from pydantic import AfterValidator, Field, PlainValidator
@@ -43,7 +43,6 @@ from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
-from warrener_services.gateway.middleware.users import PermissionsLostError, load_caller, run_while_permitted
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import (
     add_progress,
@@ -63,8 +62,6 @@ from warrener_services.gateway.queries.runs import (
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_commands import check_run_state, format_actor
 from warrener_services.gateway.submission_admission import accept_submission
-
-V = TypeVar("V", bound=RunView)
 
 router = create_router(tags=["runs"])
 
@@ -209,7 +206,15 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     )
     detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
     if wait_s and detail.etag == etag:
-        detail = await _poll_run(gateway, detail.id, build_view, lambda view: view.etag != etag, wait_s)
+        clock, run = asyncio.get_running_loop().time, detail.id
+        deadline_s = clock() + wait_s
+        gateway.flush_wakeups()
+        with gateway.run_watchers.watch(run) as watcher:
+            while True:
+                detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
+                if detail.etag != etag or clock() >= deadline_s or gateway.run_watchers.closed:
+                    break
+                await watcher.wait(deadline_s - clock(), debounce_s=_DEBOUNCE_S)
     etag_header = f'"{detail.etag}"'
     # Serializing this many tasks can take seconds, which would block all other requests.
     if len(detail.tasks) > _MAX_INLINE_TASKS:
@@ -217,25 +222,6 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
         return Response(body, media_type="application/json", headers={"ETag": etag_header})
     response.headers["ETag"] = etag_header
     return detail
-
-
-async def _poll_run(
-    gateway: GatewayContext,
-    run: str,
-    build_view: Callable[[Transaction, RunRow], V],
-    until: Callable[[V], bool],
-    wait_s: float,
-) -> V:
-    """Return a view of the run once `until` is true for it, or `wait_s` seconds have passed."""
-    clock = asyncio.get_running_loop().time
-    deadline_s = clock() + wait_s
-    gateway.flush_wakeups()
-    with gateway.run_watchers.watch(run) as watcher:
-        while True:
-            view = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
-            if until(view) or clock() >= deadline_s or gateway.run_watchers.closed:
-                return view
-            await watcher.wait(deadline_s - clock(), debounce_s=_DEBOUNCE_S)
 
 
 @router.get("/archived-runs/{run}", summary="Get the outcome of an archived run")
@@ -311,7 +297,6 @@ async def explain_run(
 async def cancel(
     run: RunIdParam,
     gateway: GatewayDep,
-    wait_s: _WaitParam = 0,
     reason: Annotated[
         str,
         Query(max_length=500, description="The reason for the cancellation, which is shown on the run's tasks."),
@@ -320,9 +305,10 @@ async def cancel(
     *,
     keep_finally: _KeepFinallyParam = False,
 ) -> RunView:
-    """Cancel a run. The response is sent once the command is committed or, with `wait_s`, once the run has finished.
+    """Cancel a run. The response is sent once the command is committed.
 
-    The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks.
+    The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks. To wait for that, use
+    `POST /runs/results`.
     """
     now, caller = gateway.clock.now(), current_access.get().caller
 
@@ -339,17 +325,7 @@ async def cancel(
 
     row = await gateway.write(write)
     gateway.wake({row.shard})
-    if not wait_s:
-        return build_run_view(row)
-    poll = _poll_run(gateway, row.id, lambda _, run: build_run_view(run), lambda view: view.is_finished, wait_s)
-    if caller.is_built_in:
-        return await poll
-
-    async def stop_waiting(_: PermissionsLostError) -> RunView:
-        return build_run_view(row)  # With an error, the audit log would show the stored command as rejected.
-
-    look_up = partial(gateway.read, lambda tx: load_caller(tx, caller.user, caller.token_id, gateway.clock.now()))
-    return await run_while_permitted(poll, caller, look_up, stop_waiting)
+    return build_run_view(row)
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
