@@ -7,7 +7,6 @@ import pickle
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
-from datetime import datetime
 from functools import partial
 
 from warrener.api.runs import SubmitResponse
@@ -24,7 +23,7 @@ from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, describ
 from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflows.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.audit import add_audit_project
-from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
+from warrener_services.gateway.callers import BUILT_IN_ADMIN
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
 from warrener_services.gateway.notify_checks import check_recipients
@@ -32,7 +31,6 @@ from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.workers import build_placement_nodes
 from warrener_services.gateway.submissions.validation import (
     SerializedError,
-    TargetsAndSchedulingPolicy,
     ValidatedSubmission,
     parse_submission,
 )
@@ -233,7 +231,7 @@ async def validate_submission(
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
         submission = _validate_with_cpu_limit(run_check, CpuTimeLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
-    submission = submission or await _validate_in_subprocess(body, now, shards, project, files, caller=caller)
+    submission = submission or await _validate_in_subprocess(run_check)
     for named_project in sorted({row.project for row in submission.rows}):
         add_audit_project(named_project)
         current_access.get().check(named_project)
@@ -266,16 +264,13 @@ def _validate_with_cpu_limit(
     return None if limit.exceeded else submission
 
 
-async def _validate_in_subprocess(
-    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy, *, caller: ApiCaller
-) -> ValidatedSubmission:
+async def _validate_in_subprocess(run_check: Callable[[], ValidatedSubmission]) -> ValidatedSubmission:
     """Validate a large submission in a subprocess, whose memory is released when it exits."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", _SUBPROCESS_CODE, now.isoformat(), str(shards), project,
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-    )  # fmt: skip
+        sys.executable, "-P", "-c", _SUBPROCESS_CODE, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE
+    )
     try:
-        output, _ = await process.communicate(pickle.dumps((body, files, caller)))
+        output, _ = await process.communicate(pickle.dumps(run_check))
     finally:
         await kill_and_wait(process)
     if process.returncode:

@@ -116,21 +116,7 @@ def parse_submission(
     constrained_tasks: list[TaskPlan] = []
     priorities: dict[str, int] = {}
     for n, run_request in enumerate(run_requests):
-        request = RunSubmission.model_construct(  # Pass every field, because looking up defaults is slow.
-            key=run_request.key or new_token(_rng),
-            params=run_request.params,
-            priority=run_request.priority,
-            logical_time=run_request.logical_time,
-            tags=run_request.tags,
-            note=run_request.note,
-            task_class=run_request.task_class,
-            max_parallel=run_request.max_parallel,
-            not_before=run_request.not_before,
-            expires=run_request.expires,
-            force=run_request.force,
-            check_inputs=run_request.check_inputs,
-            project=None,
-        )
+        request = RunSubmission.model_construct(**vars(run_request) | {"key": run_request.key or new_token(_rng)})
         prefix = "" if submission.runs is None else f"runs[{n}]: "
         try:
             row = planner.create_run(
@@ -250,13 +236,12 @@ def _list_run_requests(submission: SubmitRequest) -> Sequence[RunRequest]:
 
 
 def main() -> None:
-    """Validate the submission on standard input. This is the entry point of the subprocess that `admission` starts."""
+    """Run the pickled validation on standard input. This is the entry point of the subprocess that `admission` starts."""
     gc.disable()  # The process is short-lived, and garbage collection is slow with 100,000 tasks in memory.
-    moment, shards, project = sys.argv[1:]
     found: ValidatedSubmission | ForbiddenError | SerializedError
     try:
-        body, files, caller = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway wrote this data
-        found = parse_submission(body, datetime.fromisoformat(moment), int(shards), project, files, caller=caller)
+        run_check = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway wrote this data
+        found = run_check()
     except ForbiddenError as error:
         found = error
     except (InvalidWorkflowError, MalformedRequestError) as error:

@@ -60,7 +60,9 @@ def create_subprocess_runner(store_url: str) -> PlanningRunner:
     @asynccontextmanager
     async def run_job(job: RunPlanningJob) -> AsyncIterator[AsyncIterator[ExpansionChunk]]:
         pipe = asyncio.subprocess.PIPE
-        process = await asyncio.create_subprocess_exec(sys.executable, "-c", _SUBPROCESS_CODE, stdin=pipe, stdout=pipe)
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-P", "-c", _SUBPROCESS_CODE, stdin=pipe, stdout=pipe
+        )
         assert process.stdin is not None
         assert process.stdout is not None
         try:
