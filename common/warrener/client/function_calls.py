@@ -75,7 +75,7 @@ class RemoteFunction:
             {key: value for key, value in (task or {}).items() if value is not None}, default=timedelta.total_seconds
         )
         tasks = {name.rpartition(".")[2].strip("_") or "call": {**fields, "call": call, **json.loads(text)}}
-        workflow = {"workflow": _derive_workflow_name(name), "params": {"args": {"type": "object"}}, "tasks": tasks}
+        workflow = {"workflow": sanitize_name(name, "call"), "params": {"args": {"type": "object"}}, "tasks": tasks}
         return cls(name, requests.serialize_definition(workflow), is_encoded="is_encoded" in call)
 
     def encode_arguments(self, args: Arguments) -> dict[str, Json]:
@@ -129,11 +129,6 @@ class RemoteFunction:
             cause = FailureCause(result.cause)
         message = result.message or f"the run {'was ' * cancelled}{result.state}"
         raise TaskFailedError(cause, f"{self.name} (run {result.run}): {message}", exit_code=result.exit_code)
-
-
-def _derive_workflow_name(function: str) -> str:
-    """Return the workflow name under which a function's calls are listed, such as `images-thumbnail`."""
-    return sanitize_name(function, "call")
 
 
 class FunctionCallManager:

@@ -157,25 +157,11 @@ def serialize_run(run: RunRequest) -> str:
 
     from warrener.core.validation_messages import find_non_json, format_problems
 
-    fields: dict[str, Json] = {"key": run.key or secrets.token_hex(10)}
+    # pydantic would convert the parameters that are not JSON, instead of rejecting them.
+    fields = run.model_dump(mode="json", exclude={"params"}, exclude_defaults=True)
+    fields["key"] = run.key or secrets.token_hex(10)
     if run.params:
         fields["params"] = run.params
-    if run.priority is not None:
-        fields["priority"] = run.priority
-    if run.task_class or run.project or run.strict or run.max_parallel:
-        fields |= run.model_dump(include={"task_class", "project", "strict", "max_parallel"}, exclude_defaults=True)
-    if run.logical_time or run.not_before or run.expires:
-        fields |= run.model_dump(mode="json", include={"logical_time", "not_before", "expires"}, exclude_none=True)
-    if run.target:
-        fields["target"] = run.target
-    if run.force:
-        fields["force"] = True
-    if run.check_inputs:
-        fields["check_inputs"] = True
-    if run.tags:
-        fields["tags"] = run.tags
-    if run.note:
-        fields["note"] = run.note
     text = _dump_json(fields, "params")
     try:
         # Check at the nesting depth of a batch, where one bad run would fail the others.

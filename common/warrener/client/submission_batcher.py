@@ -17,6 +17,7 @@ from warrener.client import requests, responses
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
 from warrener.core.json_utils import Json
+from warrener.messages.base import split_into_batches
 
 _MAX_BATCH_CHARS = 256 * 1024
 """The maximum size of a request that contains several runs."""
@@ -78,7 +79,12 @@ class RunSubmissionBatcher:
         batch: Sequence[_QueuedRunSubmission] = ()
         try:
             while queue:
-                batch = _take_batch(queue)
+                batch = next(
+                    split_into_batches(
+                        queue, lambda one: len(one.run), max_items=MAX_PAGE_SIZE, max_size=_MAX_BATCH_CHARS
+                    )
+                )
+                del queue[: len(batch)]
                 await self._send(definition, owner, batch)
         finally:
             del self._queues[definition, owner]
@@ -110,18 +116,6 @@ class RunSubmissionBatcher:
                 pending.future.set_result(run)
             elif pending.on_abandoned:
                 pending.on_abandoned(run.id)
-
-
-def _take_batch(queue: list[_QueuedRunSubmission]) -> Sequence[_QueuedRunSubmission]:
-    characters = count = 0
-    for pending in queue[:MAX_PAGE_SIZE]:
-        characters += len(pending.run)
-        if count and characters > _MAX_BATCH_CHARS:
-            break
-        count += 1
-    batch = queue[:count]
-    del queue[:count]
-    return batch
 
 
 def _fail_batch(batch: Sequence[_QueuedRunSubmission], error: Exception) -> None:

@@ -146,7 +146,6 @@ def create_app(
     tokens: TokenAuthenticator,
     rejections: RejectedRequestLogger,
     browsers: BrowserAccess | None = None,
-    has_public_metrics: bool = False,
 ) -> AsgiApp:
     """Create the ASGI application, wrapped in the request guard middleware.
 
@@ -163,7 +162,7 @@ def create_app(
         tokens=tokens,
         api_tokens=ApiTokenAuthenticator(gateway),
         rejections=rejections,
-        is_public_request=partial(is_public_request, has_public_metrics=has_public_metrics),
+        is_public_request=partial(is_public_request, has_public_metrics=gateway.metrics.access == "public"),
         browsers=browsers,
         is_login_request=_is_login_request,
     )

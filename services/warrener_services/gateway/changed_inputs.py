@@ -31,6 +31,7 @@ from warrener.workflows.planning.unresolved_spec import has_fast_inputs
 from warrener.workflows.source_digests import get_local_path
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import get_root_run
 from warrener_services.gateway.queries.tasks import render_task_spec
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
@@ -71,7 +72,7 @@ async def find_changed_inputs(
         ConflictError: If that cannot be determined, or the run cannot continue with its definition.
     """
     await check_definition(gateway, run, check_files=not only)
-    root, checks = await gateway.read(lambda tx: (_get_root(tx, run), [*_iter_checks(tx, run)]))
+    root, checks = await gateway.read(lambda tx: (get_root_run(tx, run), [*_iter_checks(tx, run)]))
     checks = [check for check in checks if not only or check.query.n in only]
     is_lost = bool(root.env_id and gateway.local_server and not gateway.local_server.has_env(root.env_id))
     env_id = env_id if env_id and root.env_id and (is_lost or root.is_finished) else root.env_id
@@ -111,7 +112,7 @@ async def check_definition(gateway: GatewayContext, run: RunRow, *, check_files:
     """
     if gateway.local_server is None:
         return
-    root, text = await gateway.read(lambda tx: (root := _get_root(tx, run), tx.runs.get_definition(root.digest)))
+    root, text = await gateway.read(lambda tx: (root := get_root_run(tx, run), tx.runs.get_definition(root.digest)))
 
     def check() -> None:
         definition = json.loads(text or "{}")
@@ -148,11 +149,6 @@ def _build_error(run: RunRow, check: _Check, problem: str) -> ConflictError:
 
 def _is_selection(run: RunRow, tx: Transaction) -> bool:
     return bool(json.loads(tx.runs.get_definition(run.digest) or "{}").get("selection", {}).get("items"))
-
-
-def _get_root(tx: Transaction, run: RunRow) -> RunRow:
-    parent = None if run.parent is None else tx.runs.load([run.parent]).get(run.parent)
-    return run if parent is None else _get_root(tx, parent)
 
 
 def _iter_checks(tx: Transaction, run: RunRow, caller: tuple[int, str] | None = None) -> Iterator[_Check]:

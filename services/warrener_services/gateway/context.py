@@ -19,6 +19,7 @@ from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.config.settings import Settings
 from warrener.core.caches import TtlCache
 from warrener.core.clock import DatabaseSyncedClock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
 from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError, UnavailableError
 from warrener.core.ids import AttemptRef, new_token
@@ -48,7 +49,7 @@ from warrener_services.gateway.cluster_status import (
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.live_pages import LivePageRegistry
-from warrener_services.gateway.long_polling import RunChangeWaiterRegistry, wait_for_event
+from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
 from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.run_graphs.reader import RunGraphReader

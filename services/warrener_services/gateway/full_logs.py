@@ -11,7 +11,6 @@ from warrener.core.ids import AttemptRef, WorkerName, new_token
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.workers import WorkerRow
 from warrener.messages.reports import FullLogPage, FullLogRequest
 from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.context import GatewayContext
@@ -63,12 +62,6 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
 
 
 def choose_job_worker(tx: Transaction, worker: str | None, run: RunRow, now: datetime) -> WorkerName | None:
-    """Return the name of the worker that `find_job_worker` chooses."""
-    found = find_job_worker(tx, worker, run, now)
-    return None if found is None else found.name
-
-
-def find_job_worker(tx: Transaction, worker: str | None, run: RunRow, now: datetime) -> WorkerRow | None:
     """Choose the worker that ran the attempt, or else another worker at its site, which shares the same files."""
     live_workers = [
         item
@@ -77,7 +70,7 @@ def find_job_worker(tx: Transaction, worker: str | None, run: RunRow, now: datet
     ]
     own = [item for item in live_workers if item.name == worker]
     others = [item for item in live_workers if item.is_at(run.location)]
-    return (own or others)[0] if own or others else None
+    return (own or others)[0].name if own or others else None
 
 
 async def _request_page(gateway: GatewayContext, worker: WorkerName, ref: AttemptRef, start: int) -> FullLogPage | None:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+
+from warrener.core.concurrency import wait_for_event
 
 FALLBACK_POLL_S = 1.0
 """How long a watcher waits for an event before it polls the database. Events can be lost, or the broker be down."""
@@ -98,11 +100,3 @@ class RunChangeWaiter:
     async def wait_for_end(self, timeout_s: float) -> bool:
         """Wait until a run ends, and return whether one has. If not, the caller should poll."""
         return await wait_for_event(self._ended, min(timeout_s, FALLBACK_POLL_S))
-
-
-async def wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
-    """Wait at most `timeout_s` seconds for an event, and return whether it is set."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-    return event.is_set()

@@ -18,6 +18,7 @@ import uvicorn
 
 from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import get_control_queue, get_event_queue
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import UnavailableError
 from warrener.core.field_types import MAX_INT32
 from warrener.core.json_utils import parse_json_object
@@ -57,13 +58,7 @@ async def serve(
 ) -> None:
     """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
     connections = HttpConnectionTracker()
-    app = create_app(
-        gateway,
-        tokens=tokens,
-        rejections=connections.rejections,
-        browsers=browsers,
-        has_public_metrics=gateway.metrics.access == "public",
-    )
+    app = create_app(gateway, tokens=tokens, rejections=connections.rejections, browsers=browsers)
     app = RequestMetricsMiddleware(AuditMiddleware(app, gateway.audit), gateway.metrics)
     server = _UvicornServer(_build_server_config(app, connections, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
@@ -181,9 +176,7 @@ async def _supervise_event_streams(gateway: GatewayContext) -> None:
     running: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_REFRESH_INTERVAL_S):
-                    await gateway.streams.changed.wait()
+            await wait_for_event(gateway.streams.changed, _REFRESH_INTERVAL_S)
             gateway.streams.changed.clear()
             with suppress(UnavailableError):
                 desired = await gateway.read(partial(_list_stream_tasks, gateway))

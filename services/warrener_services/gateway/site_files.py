@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -17,6 +17,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.fs.threads import run_in_thread
+from warrener.messages.base import split_into_batches
 from warrener.messages.dispatches import UploadDownloadLink
 from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, InputQuery, Layer
 from warrener.messages.run_files import LAYER_PAGE, RunFileRequest, RunFileResponse
@@ -80,7 +81,9 @@ class SiteFileClient:
             by_code.setdefault(query.job.get("code"), []).append(query.model_copy(update={"n": index}))
         for code, group in by_code.items():
             address = await self.sign_upload(code)
-            for batch in _split(group):
+            for batch in split_into_batches(
+                group, lambda query: len(query.model_dump_json()), max_items=MAX_QUERIES, max_size=_MAX_BATCH_BYTES
+            ):
                 while pending := [query for query in batch if query.n not in answers]:
                     response = await self.request(
                         near, task_queue, action="inputs", queries=pending, code_address=address
@@ -190,16 +193,3 @@ class SiteFileClient:
             pools=await gateway.read(lambda tx: tx.pools.load()),
             timeout_s=REPLY_TIMEOUT_S,
         )
-
-
-def _split(queries: Sequence[InputQuery]) -> Iterator[list[InputQuery]]:
-    """Yield batches of queries that each fit into a message."""
-    batch, size_bytes = list[InputQuery](), 0
-    for query in queries:
-        query_bytes = len(query.model_dump_json())
-        if batch and (len(batch) == MAX_QUERIES or size_bytes + query_bytes > _MAX_BATCH_BYTES):
-            yield batch
-            batch, size_bytes = [], 0
-        batch.append(query)
-        size_bytes += query_bytes
-    yield batch

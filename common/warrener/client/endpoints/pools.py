@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from urllib.parse import quote
-
 from warrener import api
 from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.requests import build_path
 
 
 class PoolApi(ClientApiBase):
@@ -23,7 +22,10 @@ class PoolApi(ClientApiBase):
             ConflictError: If `finish` is given for a revoked pool. Without it, the pool becomes active again.
         """
         return await self._post(
-            api.pools.WorkerPoolChangeResponse, _format_path(name, "rotate"), {"finish": finish}, idempotent=False
+            api.pools.WorkerPoolChangeResponse,
+            build_path("pools", name, "rotate"),
+            {"finish": finish},
+            idempotent=False,
         )
 
     async def revoke_pool(self, name: str) -> api.pools.WorkerPoolChangeResponse:
@@ -32,8 +34,4 @@ class PoolApi(ClientApiBase):
         Raises:
             NotFoundError: If there is no such pool.
         """
-        return await self._post(api.pools.WorkerPoolChangeResponse, _format_path(name, "revoke"))
-
-
-def _format_path(name: str, action: str) -> str:
-    return f"/pools/{quote(name, safe='')}/{action}"
+        return await self._post(api.pools.WorkerPoolChangeResponse, build_path("pools", name, "revoke"))

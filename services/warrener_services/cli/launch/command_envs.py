@@ -22,6 +22,7 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
+from warrener_services.gateway.queries.runs import get_root_run
 
 _MAX_CACHED_RUNS = 10_000
 _MIN_PRUNED_ENVS = 100
@@ -89,7 +90,7 @@ class CommandEnvStore:
             runs = []
             for reference in references:
                 with suppress(NotFoundError, ConflictError):  # The gateway reports this.
-                    runs.append(_get_root(tx, find_run(tx, reference)))
+                    runs.append(get_root_run(tx, find_run(tx, reference)))
             return [
                 run
                 for run in runs
@@ -155,13 +156,7 @@ async def start_command_envs(store: Store) -> CommandEnvStore:
 
 def _read_env_id(run: RunId, tx: Transaction) -> str | None:
     row = tx.runs.load([run]).get(run)
-    return None if row is None else _get_root(tx, row).env_id
-
-
-def _get_root(tx: Transaction, run: RunRow) -> RunRow:
-    while run.parent is not None and (parent := tx.runs.load([run.parent]).get(run.parent)):
-        run = parent
-    return run
+    return None if row is None else get_root_run(tx, row).env_id
 
 
 def _assign(tx: Transaction, run: RunRow, env_id: str | None, *, resume: bool) -> None:

@@ -27,6 +27,7 @@ from warrener.client.state_directory import (
     is_project_state,
 )
 from warrener.core import system
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import (
     ConflictError,
     GatewayUnavailableError,
@@ -212,9 +213,7 @@ class ControlServer:
         for client in self._leaving:
             client.socket.close()
         self._waiting, self._stop_requests, self._leaving = [], {}, []
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_POLL_S):
-                await self._changed.wait()
+        await wait_for_event(self._changed, _POLL_S)
 
     def _exit_if_lost(self) -> None:
         """Exit at once if the state directory is gone. A clean shutdown would recreate it, or damage its successor."""

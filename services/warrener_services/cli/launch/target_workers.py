@@ -32,7 +32,7 @@ import structlog
 
 from warrener.config.settings import Settings
 from warrener.config.target_address import TARGETS_DIR
-from warrener.core.concurrency import raise_if_cancelled
+from warrener.core.concurrency import raise_if_cancelled, wait_for_event
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
 from warrener.core.ids import RunId
@@ -270,9 +270,7 @@ class TargetWorkers:
                     for name in idle & self._wanted:
                         target = self._running[name] = _RunningTarget()
                         target.task = tasks.create_task(self._supervise(name, target), name=f"target {name}")
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_POLL_S if idle else _QUEUE_POLL_S):
-                        await self._changed.wait()
+                await wait_for_event(self._changed, _POLL_S if idle else _QUEUE_POLL_S)
                 with suppress(StoreUnavailableError):
                     for name, rows in (await self._store.read(self._find_unserved_calls)).items():
                         await self._serve_calls(name, rows)

@@ -241,13 +241,11 @@ def build_listed_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[RunV
 
     def build(run: RunRow) -> RunView:
         failure = RunFailureView.from_row(failures[run.id]) if run.id in failures else None
-        view, root = _build_listed_run_view(run, failure), run
+        view = _build_listed_run_view(run, failure)
         if run.state != RunState.FAILED:
             return view
         # A child run is superseded together with its top-level run.
-        while root.parent is not None and (parent := tx.runs.load([root.parent]).get(root.parent)):
-            root = parent
-        return view.model_copy(update={"superseded_by": tx.monitoring.find_later_success(root)})
+        return view.model_copy(update={"superseded_by": tx.monitoring.find_later_success(get_root_run(tx, run))})
 
     return build_views(rows, build)
 
@@ -632,9 +630,14 @@ def _build_unsuccessful_result(tx: Transaction, run: RunId, state: str) -> RunRe
     return RunResult.from_row(tasks[0], state=state) if tasks else RunResult(run=run, state=state)
 
 
+def get_root_run(tx: Transaction, run: RunRow) -> RunRow:
+    """Return the top-level run to which a run belongs, which may be the run itself."""
+    while run.parent is not None and (parent := tx.runs.load([run.parent]).get(run.parent)):
+        run = parent
+    return run
+
+
 def find_root_run(tx: Transaction, project: str, run_id: RunId | None) -> RunId | None:
     """Return the top-level run of a run, or `None` if the project has no such run."""
-    root = None
-    while run_id and (run := tx.runs.load({run_id}).get(run_id)) and run.project == project:
-        root, run_id = run.id, run.parent
-    return root
+    run = tx.runs.load([run_id]).get(run_id) if run_id else None
+    return get_root_run(tx, run).id if run and run.project == project else None

@@ -23,6 +23,7 @@ from warrener.core.errors import OverloadedError, StoreRejectedError, Unavailabl
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
+from warrener.messages.base import split_into_batches
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_BATCH_RUNS = 1_000
@@ -66,18 +67,14 @@ class SubmissionWriter:
         while True:
             await self._has_pending.wait()
             self._has_pending.clear()
-            while self._waiting:
-                await self._write(self._take_batch())
-
-    def _take_batch(self) -> list[_PendingSubmission]:
-        runs = count = 0
-        for pending in self._waiting:
-            runs += len(pending.submission.rows)
-            if count and runs > _MAX_BATCH_RUNS:
-                break
-            count += 1
-        batch, self._waiting = self._waiting[:count], self._waiting[count:]
-        return batch
+            waiting, self._waiting = self._waiting, []
+            for batch in split_into_batches(
+                waiting,
+                lambda pending: len(pending.submission.rows),
+                max_items=_MAX_BATCH_RUNS,
+                max_size=_MAX_BATCH_RUNS,
+            ):
+                await self._write(batch)
 
     async def _write(self, batch: Sequence[_PendingSubmission]) -> None:
         """Commit a batch in one transaction. If that fails while the database is available, commit each separately."""
