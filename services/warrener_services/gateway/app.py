@@ -26,7 +26,7 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Match
 
 from warrener.api.links import API_PREFIX
-from warrener.api.runs import PollResultsRequest, RunResult, SubmitRequest
+from warrener.api.runs import PollResultsRequest, RunResult
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidSettingsError, WarrenerError
 from warrener.core.json_utils import parse_json_object
@@ -69,7 +69,7 @@ from warrener_services.gateway.request_errors import (
 )
 from warrener_services.gateway.routes import ROUTE_MODULES, find_route_modules, load_routers
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, authorize, grant_access, list_permissions
-from warrener_services.gateway.routes.runs import ListRunsRequest, poll_results
+from warrener_services.gateway.routes.runs import poll_results
 from warrener_services.gateway.submission_admission import accept_submission
 
 log = structlog.get_logger(__name__)
@@ -365,20 +365,15 @@ async def _handle_error(request: Request, error: Exception) -> JSONResponse:
 
 
 async def _handle_validation_error(request: Request, error: Exception) -> JSONResponse:
-    from warrener.api.alerts import AckAlertRequest
-    from warrener_services.gateway.routes.alerts import ListAlertsRequest
-    from warrener_services.gateway.routes.tasks import ListTasksRequest
-
     assert isinstance(error, RequestValidationError)
     source = error.errors()[0]["loc"][0]
     found = [
         {**problem, "loc": () if problem["type"] == "json_invalid" else problem["loc"][1:]}
         for problem in error.errors()
     ]
-    models: list[type[BaseModel]] = (
-        [SubmitRequest, AckAlertRequest] if source == "body" else [ListRunsRequest, ListAlertsRequest, ListTasksRequest]
-    )
-    known = [name for model in models for name in model.model_fields]
+    dependant = request.scope["route"].dependant
+    params = dependant.body_params if source == "body" else dependant.query_params
+    known = [name for param in params for name in getattr(param.field_info.annotation, "model_fields", ())]
     return build_error_response(build_request_error(found, str(source), known), request.url.path)
 
 
