@@ -21,7 +21,7 @@ from typing import TextIO
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import RunRequest
 from warrener.client.gateway_address import get_default_owner
-from warrener.client.sync_client import Client, Run
+from warrener.client.sync_client import Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.json_utils import Json, dump_json
@@ -34,6 +34,7 @@ from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.cli.formatting.terminal import OverloadRetryPrinter, format_json, print_line, print_stderr
+from warrener_services.cli.options import open_client
 
 MAX_LINE_CHARS = 1024 * 1024
 """The maximum length of a line."""
@@ -188,7 +189,7 @@ class ParameterSweep:
         summary = _SweepSummary(as_json=as_json)
         progress = _SweepProgressPrinter(f"submitted {{:,}} of {rows:,} rows")
         try:
-            with Client(on_busy=OverloadRetryPrinter()) as client:
+            with open_client(self.definition.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
                 definition = client.upload_workflow(
                     LoadedWorkflow(self.definition, self.package, Path.cwd(), {}),
                     (row.params for row in self._read_rows()),

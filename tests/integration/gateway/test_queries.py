@@ -77,6 +77,8 @@ async def test_unknown_filter_is_rejected(raw: httpx.AsyncClient) -> None:
     answer = await raw.get("/api/v1/runs", params={"stat": "failed"})
     assert answer.status_code == 422
     assert answer.json()["problems"] == ["stat: there is no such field; did you mean 'state'?"]
+    answer = await raw.post("/api/v1/cleanups", json={"dry_rn": True})
+    assert answer.json()["problems"] == ["dry_rn: there is no such field; did you mean 'dry_run'?"]
 
 
 async def test_number_too_large_for_column_is_rejected(raw: httpx.AsyncClient) -> None:

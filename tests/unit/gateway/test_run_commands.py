@@ -25,7 +25,7 @@ from warrener.messages.files import TaskFiles
 from warrener_services.gateway import run_commands
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
-from warrener_services.gateway.routes.run_commands import approve, change, check_and_submit_command, rerun, skip
+from warrener_services.gateway.routes.run_commands import approve, change, rerun, skip, submit_run_command
 
 CHAIN = {"a": call(), "b": call(needs=["a"], timeout="1h")}
 
@@ -114,7 +114,7 @@ async def test_command_returns_pending_immediately_if_run_has_no_scheduler(
     run = submit_run(harness, CHAIN)
     harness.transact(lambda tx: tx.shards.release(harness.epochs))
     async with asyncio.timeout(0):
-        response = await check_and_submit_command(gateway, run, "pause", RunCommandRequest())
+        response = await submit_run_command(gateway, run, "pause", RunCommandRequest())
     assert "no scheduler is currently responsible for the run" in response.pending
 
 
@@ -126,7 +126,7 @@ async def test_stored_command_is_reported_as_pending_if_store_becomes_unavailabl
 
     monkeypatch.setattr(run_commands, "COMMAND_TIMEOUT_S", 0.01)
     monkeypatch.setattr(GatewayContext, "read", unavailable)
-    assert (await check_and_submit_command(gateway, submit_run(harness, CHAIN), "pause", RunCommandRequest())).pending
+    assert (await submit_run_command(gateway, submit_run(harness, CHAIN), "pause", RunCommandRequest())).pending
 
 
 async def test_change_records_the_claimed_name(harness: SchedulerHarness, gateway: GatewayContext) -> None:

@@ -134,13 +134,10 @@ def cancel(name: _BackfillArgument, *, as_json: JsonOption = False) -> None:
 
     Example: warrener workflows backfills cancel BACKFILL
     """
-    with open_client() as client:
-        _print_progress(client.cancel_backfill(name), as_json=as_json)
-
-
-def _print_progress(view: BackfillView, *, as_json: bool) -> None:
     from warrener_services.cli.formatting.schedules import format_backfill_progress
 
+    with open_client() as client:
+        view = client.cancel_backfill(name)
     print_result(view, format_backfill_progress(view), as_json=as_json)
 
 

@@ -76,10 +76,13 @@ def ingest(
     as_json: JsonOption = False,
 ) -> None:
     """Send events to a source, which filters and maps them."""
+    from warrener.messages.base import split_into_batches
+
+    lines = filter(None, events or _read_stdin_lines())
     stored, option = 0, f" --project {project}" if project else ""
     try:
         with open_client() as client:
-            for batch in _split_into_batches(iter(events) if events else _read_stdin_lines()):
+            for batch in split_into_batches(lines, len, max_items=_MAX_BATCH_EVENTS, max_size=_MAX_BATCH_CHARS):
                 stored += len(client.ingest(source, batch, project=project).offsets)
     finally:
         print_result(
@@ -192,14 +195,3 @@ def _read_stdin_lines() -> Iterator[str]:
             yield line.decode(errors="replace").strip()
     except OSError as error:
         raise InvalidRequestError(f"stdin: cannot be read: {error.strerror}; write one event on each line") from error
-
-
-def _split_into_batches(lines: Iterator[str]) -> Iterator[list[str]]:
-    batch, size = list[str](), 0
-    for line in filter(None, lines):
-        batch.append(line)
-        if (size := size + len(line)) >= _MAX_BATCH_CHARS or len(batch) == _MAX_BATCH_EVENTS:
-            yield batch
-            batch, size = [], 0
-    if batch:
-        yield batch

@@ -135,38 +135,25 @@ def _read_for_runs(
 ) -> dict[str, _Edit]:
     """Read an edited workflow and the parameters in `pairs`, and upload its code. The keys are the runs."""
     from warrener.client.requests import is_python_workflow
-    from warrener_services.cli.input_parsing import read_workflow
-
-    if not is_python_workflow(file):
-        edited, edits = read_workflow(file, code_dir, env, pairs, None, is_sweep=True, checks_inputs=False), {}
-        with open_client() as client:
-            for run in runs:
-                current = client.get_status(run, max_tasks=0)
-                params = {name: value for name, value in current.params.items() if name in edited.definition.params}
-                definition = client.upload_workflow(
-                    edited, [{**params, **edited.params}], project=current.project, on_progress=print_stderr
-                )
-                edits[run] = definition, dict(edited.params)
-        return edits
-    if code_dir or env:
-        raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
-    return _read_python_for_runs(file, runs, pairs)
-
-
-def _read_python_for_runs(file: str, runs: Sequence[str], pairs: Sequence[str]) -> dict[str, _Edit]:
-    """Load a Python workflow with each run's parameters and `pairs`, and upload its code. The keys are the runs."""
     from warrener.client.workflow_files import load_workflow_file, split_workflow_name
-    from warrener_services.cli.input_parsing import read_params
+    from warrener_services.cli.input_parsing import read_params, read_workflow
 
     def read(earlier: Mapping[str, Json], declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
         return {name: value for name, value in earlier.items() if name in declared} | read_params(declared, pairs, None)
 
+    edited = None  # A Python workflow is loaded for each run, with that run's parameters.
+    if not is_python_workflow(file):
+        edited = read_workflow(file, code_dir, env, pairs, None, is_sweep=True, checks_inputs=False)
+    elif code_dir or env:
+        raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
     (path, name), edits = split_workflow_name(file), {}
     with open_client() as client:
         for run in runs:
             current = client.get_status(run, max_tasks=0)
-            loaded = load_workflow_file(path, name or current.workflow, read_params=partial(read, current.params))
-            definition = client.upload_workflow(loaded, project=current.project, on_progress=print_stderr)
+            read_own = partial(read, current.params)
+            loaded = edited or load_workflow_file(path, name or current.workflow, read_params=read_own)
+            params = read_own(edited.definition.params) if edited else loaded.params
+            definition = client.upload_workflow(loaded, [params], project=current.project, on_progress=print_stderr)
             edits[run] = definition, dict(loaded.params)
     return edits
 

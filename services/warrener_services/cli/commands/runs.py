@@ -247,10 +247,8 @@ def download(
             raise InvalidRequestError(
                 f"cannot write {output}: {error.strerror}; choose another path with -o"
             ) from error
-    if as_json:
-        print_json({"run": run_id, "path": path, "output": str(output)})
-    else:
-        print_line(f"Copied {path} of run {run_id} to {output}")
+    result = {"run": run_id, "path": path, "output": str(output)}
+    print_result(result, f"Copied {path} of run {run_id} to {output}", as_json=as_json)
 
 
 def send_run_command(send: Callable[[Client], RunCommandResponse], message: str, *, as_json: bool) -> None:

@@ -61,7 +61,7 @@ _GROUP_EPILOG = """
 To inspect one task, use `warrener status RUN/TASK` and `warrener logs RUN/TASK`.
 """
 
-tasks = create_group("List running tasks, and skip, approve or add tasks.", _GROUP_EPILOG)
+tasks = create_group("List running tasks, and skip or approve tasks.", _GROUP_EPILOG)
 
 
 @tasks.command("list", epilog=_TASKS_EPILOG)

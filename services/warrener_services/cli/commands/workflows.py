@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -26,7 +26,6 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from warrener.api.schedules import ScheduleView
     from warrener.scheduling.timetables.schedule import Schedule
 
 
@@ -63,14 +62,13 @@ def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption
 
     Example: warrener workflows list
     """
+    from warrener_services.cli.formatting.schedules import print_schedules
+
     with open_client() as client:
         found = fetch_all_pages(
             lambda after: client.list_schedules(project=project, after=after), lambda item: item.workflow
         )
-    if found or as_json:
-        _print_schedules(found, as_json=as_json)
-    else:
-        print_line("No workflow is deployed. `warrener deploy FILE` deploys one.")
+    print_json(found) if as_json else print_schedules(found)
 
 
 @workflows.command()
@@ -186,12 +184,6 @@ def trigger(
         if watch:
             raise typer.Exit(watch_run(client, run.id, as_json=as_json))
     print_result(run, run.id + " (this key was used before: it is the same run)" * (not run.new), as_json=as_json)
-
-
-def _print_schedules(found: Sequence[ScheduleView], *, as_json: bool) -> None:
-    from warrener_services.cli.formatting.schedules import print_schedules
-
-    print_json(found) if as_json else print_schedules(found)
 
 
 _PREVIEW_EPILOG = """

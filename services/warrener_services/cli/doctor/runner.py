@@ -117,11 +117,6 @@ async def _run_check(name: str, check: DoctorCheck, settings: Settings) -> list[
 
 
 async def _run_with_timeout(check: Callable[[Settings], Coroutine[Any, Any, T]], settings: Settings) -> T:
-    async with asyncio.timeout(_CHECK_TIMEOUT_S):
-        return await asyncio.wrap_future(_run_in_thread(check, settings))
-
-
-def _run_in_thread(check: Callable[[Settings], Coroutine[Any, Any, T]], settings: Settings) -> Future[T]:
     done: Future[T] = Future()
     done.set_running_or_notify_cancel()
 
@@ -132,7 +127,8 @@ def _run_in_thread(check: Callable[[Settings], Coroutine[Any, Any, T]], settings
             done.set_exception(error)
 
     Thread(target=run, daemon=True).start()
-    return done
+    async with asyncio.timeout(_CHECK_TIMEOUT_S):
+        return await asyncio.wrap_future(done)
 
 
 def _build_error_finding(name: str, error: Exception) -> DoctorFinding:

@@ -13,7 +13,6 @@ from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
     print_line,
-    print_list,
     print_stderr,
     print_table,
 )
@@ -76,19 +75,13 @@ def _print_suspensions(found: Sequence[SuspensionView]) -> None:
         )
         for item in found
     ]
-    print_list(
-        found,
-        ("OBJECT", "PAUSED", "BY", "REASON"),
-        rows,
-        empty="No group of workers or tasks is paused.",
-        as_json=False,
-    )
+    print_table(("OBJECT", "PAUSED", "BY", "REASON"), rows, empty="No group of workers or tasks is paused.")
 
 
 def _print_applications(found: Sequence[ApplicationView]) -> None:
     rows = [(item.name, ", ".join(item.targets)) for item in found]
     empty = "There are no applications. Define them with `warrener admin apply`."
-    print_list(found, ("APPLICATION", "TARGETS"), rows, empty=empty, as_json=False)
+    print_table(("APPLICATION", "TARGETS"), rows, empty=empty)
 
 
 def _print_consumers(kind: str, hint: str, found: Sequence[EventConsumerView]) -> None:
@@ -102,7 +95,7 @@ def _print_consumers(kind: str, hint: str, found: Sequence[EventConsumerView]) -
         for item in found
     ]
     empty = f"There are no {kind}s. {hint}"
-    print_list(found, (kind.upper(), "LAG", "EVENTS", "STATE"), rows, right=["LAG"], empty=empty, as_json=False)
+    print_table((kind.upper(), "LAG", "EVENTS", "STATE"), rows, right=["LAG"], empty=empty)
 
 
 def _print_limits(found: Sequence[LimitView]) -> None:
@@ -112,7 +105,7 @@ def _print_limits(found: Sequence[LimitView]) -> None:
     ]
     numbers = ("MAX", "RATE", "IN USE", "WAITING")
     empty = "There are no limits. To create one: warrener admin set limit/licence 5"
-    print_list(found, ("NAME", *numbers, "BY", "REASON"), rows, right=numbers, empty=empty, as_json=False)
+    print_table(("NAME", *numbers, "BY", "REASON"), rows, right=numbers, empty=empty)
     _print_pauses([item.pause for item in found])
 
 
@@ -159,18 +152,16 @@ def _print_targets(found: TargetsFileView) -> None:
 def _print_secrets(found: Sequence[SecretView]) -> None:
     rows = [(item.name, item.by, format_age(item.at)) for item in found]
     empty = "The project has no secrets. To add one: warrener admin set secret/NAME"
-    print_list(found, ("NAME", "SET BY", "CHANGED"), rows, empty=empty, as_json=False)
+    print_table(("NAME", "SET BY", "CHANGED"), rows, empty=empty)
 
 
 def _print_settings(found: Sequence[ConfigValueView]) -> None:
     rows = [(item.name, item.value, str(item.version), format_age(item.at)) for item in found]
-    print_list(
-        found,
+    print_table(
         ("NAME", "VALUE", "VERSION", "CHANGED"),
         rows,
         right=("VERSION",),
         empty="No overrides are set. Each service uses its own settings.",
-        as_json=False,
     )
 
 
@@ -185,13 +176,11 @@ def _print_circuits(found: Sequence[CircuitBreakerView]) -> None:
         )
         for circuit in found
     ]
-    print_list(
-        found,
+    print_table(
         ("CIRCUIT", "STATE", "FAILURES", "NEXT TRY", "REASON"),
         rows,
         right=["FAILURES"],
         empty="All circuits are closed.",
-        as_json=False,
     )
 
 
@@ -205,12 +194,10 @@ def _print_subscriptions(found: Sequence[SubscriptionView]) -> None:
         )
         for subscription in found
     ]
-    print_list(
-        found,
+    print_table(
         ("SUBSCRIPTION", "EVENTS", "PUSHED TO", "ERROR"),
         rows,
         empty="There are no subscriptions. To create one: warrener admin set subscription/NAME",
-        as_json=False,
     )
 
 
@@ -219,14 +206,7 @@ def _print_dead_letters(found: Sequence[DeadLetterView]) -> None:
         (str(item.id), item.kind, f"{item.exchange} {item.routing_key}", format_age(item.at), item.reason)
         for item in found
     ]
-    print_list(
-        found,
-        ("ID", "KIND", "ORIGIN", "WHEN", "REASON"),
-        rows,
-        right=("ID",),
-        empty="There are no dead letters.",
-        as_json=False,
-    )
+    print_table(("ID", "KIND", "ORIGIN", "WHEN", "REASON"), rows, right=("ID",), empty="There are no dead letters.")
 
 
 def _print_dead_letter(message: DeadLetterDetailView) -> None:

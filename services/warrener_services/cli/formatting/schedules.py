@@ -69,7 +69,8 @@ def print_schedules(views: Sequence[ScheduleView]) -> None:
         )
         for item in views
     ]
-    print_table(("WORKFLOW", "VERSION", "STATE", "WHEN", "NEXT"), rows, right=("VERSION",))
+    empty = "No workflow is deployed. `warrener deploy FILE` deploys one."
+    print_table(("WORKFLOW", "VERSION", "STATE", "WHEN", "NEXT"), rows, right=("VERSION",), empty=empty)
     _warn_if_overdue(views)
 
 
@@ -135,14 +136,11 @@ def print_history(page: ScheduleOccurrencePage) -> None:
 
 def print_backfills(views: Sequence[BackfillView]) -> None:
     """Print a table with one row per backfill."""
-    if not views:
-        print_line("There are no backfills.")
-        return
     rows = [
         (view.id, view.workflow, view.state, format_local_time(view.begins_at, view.zone), _format_counts(view))
         for view in views
     ]
-    print_table(("BACKFILL", "WORKFLOW", "STATE", "FROM", "PROGRESS"), rows)
+    print_table(("BACKFILL", "WORKFLOW", "STATE", "FROM", "PROGRESS"), rows, empty="There are no backfills.")
 
 
 def format_backfill_progress(view: BackfillView) -> str:

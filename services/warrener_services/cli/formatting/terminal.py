@@ -155,10 +155,10 @@ def print_list(
     as_json: bool,
 ) -> None:
     """Print the result of a list command: `items` as JSON, or else their table, or `empty` if there are none."""
-    if as_json or not items:
-        print_result(items, empty, as_json=as_json)
+    if as_json:
+        print_json(items)
     else:
-        print_table(headings, rows, right=right)
+        print_table(headings, rows, right=right, empty=empty)
 
 
 def confirm(question: str, *, without_terminal: str) -> None:
@@ -194,9 +194,17 @@ def format_block(text: str, max_lines: int = 70, max_chars: int = 400) -> str:
     return "\n".join(f"  {line}" for line in [*shown, *["…"] * (len(lines) > max_lines)])
 
 
-def print_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> None:
-    """Print a table. `right` lists the headings of the columns to right-align, such as numbers."""
-    print_rendered_table(build_table(headings, rows, right=right))
+def print_table(
+    headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = (), empty: str = ""
+) -> None:
+    """Print a table, or the message `empty` if one is given and there are no rows.
+
+    `right` lists the headings of the columns to right-align, such as numbers.
+    """
+    if (rows := [*rows]) or not empty:
+        print_rendered_table(build_table(headings, rows, right=right))
+    else:
+        print_line(empty)
 
 
 def print_rendered_table(table: Table) -> None:

@@ -371,7 +371,16 @@ class _OnDemandServices:
         self._started_at = datetime.now(UTC)
 
     async def is_ready(self, client: AsyncClient) -> bool:
-        return await _is_ready(client, len(_WORKERS) + len(self._apps) + len(self._plugin_workers), self._started_at)
+        """Return whether the gateway can reach its database, and all workers have sent a heartbeat since the start.
+
+        The time matters because the gateway also lists the workers of an earlier `warrener up`.
+        """
+        expected = len(_WORKERS) + len(self._apps) + len(self._plugin_workers)
+        try:
+            workers = await client.list_workers() if (await client.get_health()).store else []
+        except UnavailableError:
+            return False
+        return sum(worker.last_heartbeat_at >= self._started_at for worker in workers) >= expected
 
     async def run_when_needed(self) -> None:
         """Start and stop the services as the clients require, until it is time to exit."""
@@ -597,18 +606,6 @@ async def _check_ready(settings: Settings, is_ready: _ReadinessCheck) -> str:
 
     async with AsyncClient(settings.listen_url, token=settings.token) as client:
         return "" if await is_ready(client) else "the gateway or a worker is not ready yet"
-
-
-async def _is_ready(client: AsyncClient, expected: int, since: datetime) -> bool:
-    """Return whether the gateway can reach its database, and `expected` workers have sent a heartbeat after `since`.
-
-    The time matters because the gateway also lists the workers of an earlier `warrener up`.
-    """
-    try:
-        health = await client.get_health()
-        return health.store and sum(item.last_heartbeat_at >= since for item in await client.list_workers()) >= expected
-    except UnavailableError:
-        return False
 
 
 def format_banner(

@@ -236,7 +236,7 @@ def _list_run_requests(submission: SubmitRequest) -> Sequence[RunRequest]:
 
 
 def main() -> None:
-    """Run the pickled validation on standard input. This is the entry point of the subprocess that `admission` starts."""
+    """Run the validation on standard input. This is the entry point of the subprocess that `admission` starts."""
     gc.disable()  # The process is short-lived, and garbage collection is slow with 100,000 tasks in memory.
     found: ValidatedSubmission | ForbiddenError | SerializedError
     try:
