@@ -14,6 +14,7 @@ from warrener.api.admin import LimitView, WorkerView
 from warrener.api.tasks import TaskExplanationView, TaskPage, TaskView
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
+from warrener.core.pools import DEFAULT_POOL
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind, is_environment_task
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
@@ -235,7 +236,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
                     f"It has been ready{_format_ready_since(task, now)}, but ", f"{_format_start_deadline(task, now)}."
                 )
                 if taken
-                else _explain_ready(task, run, upstream, workers, now, crash_count, placement)
+                else _explain_ready(task, run, upstream, workers, now, crash_count, placement, context.pools)
             )
             if is_brief:
                 return replace(ready, text=ready.text.partition(". ")[0].removesuffix(".") + ".")
@@ -395,7 +396,9 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
     now: datetime,
     crash_count: int,
     placement: Explanation | None,
+    pools: Sequence[str],
 ) -> Explanation:
+    start = _suggest_worker_start(task, pools)
     eligible = [worker for worker in workers if _can_serve_queue(worker, task.task_queue)]
     alive = [worker for worker in eligible if worker.state == "up"]
     paused = next(
@@ -416,13 +419,14 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
         return Explanation(
             f"No worker is up for queue {task.task_queue}",
             f"It is ready, but {_explain_no_worker(task, eligible)}: "
-            f"{_suggest_resume(eligible)}{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}",
+            f"{_suggest_resume(eligible)}{start}{_format_start_deadline(task, now)}.{hint}",
         )
     if site := task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else ""):
         at_site = [worker for worker in alive if worker.site == site]
         if not at_site:
             return Explanation(
-                f"No worker is up at site {site}", _explain_no_worker_at_site(task, run, upstream, workers, now)
+                f"No worker is up at site {site}",
+                _explain_no_worker_at_site(task, run, upstream, workers, now, start=start),
             )
         alive = at_site
     if _is_waiting_for_site(task, run, workers):
@@ -447,22 +451,21 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
 
 
 def _explain_no_worker_at_site(
-    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime
+    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime, *, start: str
 ) -> str:
     """Explain that a task cannot start because the workers that could run it are all at other sites."""
     site, alive = task.site or run.site, [item for item in workers if item.state == "up"]
     prefix = f"It is ready, but no worker for {_describe_queue(task)} is running at site {site}"
     if not task.site:
         return (
-            f"{prefix}, which has its run's directory: {_suggest_worker_start(task)} at that "
+            f"{prefix}, which has its run's directory: {start} at that "
             f"site{_format_start_deadline(task, now)}.{_suggest_rerun(run, upstream)}"
         )
     others = format_list(sorted({item.site for item in alive if _can_serve_queue(item, task.task_queue)}))
     targets = sorted({app for item in alive if (item.site, item.kind) == (site, task.kind) for app in item.apps})
     alternative = f" Jobs with the target {format_list(targets)} can run at that site." if targets else ""
     return (
-        f"{prefix}, only at {others}: {_suggest_worker_start(task)} and "
-        f"WARRENER_SITE={site}{_format_start_deadline(task, now)}.{alternative}"
+        f"{prefix}, only at {others}: {start} and WARRENER_SITE={site}{_format_start_deadline(task, now)}.{alternative}"
     )
 
 
@@ -584,8 +587,13 @@ def _suggest_resume(workers: Sequence[WorkerView]) -> str:
     return ""
 
 
-def _suggest_worker_start(task: TaskRow) -> str:
+def _suggest_worker_start(task: TaskRow, pools: Sequence[str]) -> str:
     _, _, app = task.task_queue.partition(".")
+    # The workers of a pool need its credentials, which a plain `warrener serve` lacks.
+    if task.kind in SERVICE_BY_KIND and pools and DEFAULT_POOL not in pools:
+        unit = f"warrener-pool-{pools[0] if len(pools) == 1 else 'POOL'}"
+        command = f"`systemctl start {unit}`, if an installation file has set the pool up"
+        return f"ask an administrator to start one in its pool ({command})"
     if app and task.kind == TaskKind.JOB:
         settings = f"WARRENER_TARGET_NAME={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"

@@ -18,6 +18,7 @@ from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
+from warrener_services.gateway.explain.blocked_tasks import RunExplanationContext
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
 from warrener_services.gateway.queries.runs import build_run_view
 
@@ -173,6 +174,13 @@ def test_explanation_lists_criteria_that_order_queue(fields: Any, criteria: str)
 )
 def test_explanation_compares_required_slots_with_largest_worker(slots: int, free: int, explanation: str) -> None:
     assert explanation in get_explanation(task(state=TaskState.READY, slots=slots), workers=[worker(free=free)])
+
+
+def test_worker_of_a_pool_is_started_through_its_unit() -> None:
+    context = RunExplanationContext(pools=["lab"])
+    explanation = explain_task_state(task(state=TaskState.READY), run(), (), (), (), NOW, context=context).text
+    assert "`systemctl start warrener-pool-lab`" in explanation
+    assert "warrener serve" not in explanation
 
 
 def test_task_that_crashed_workers_is_reported_as_isolated() -> None:
