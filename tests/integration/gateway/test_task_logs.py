@@ -8,9 +8,11 @@ from typing import Any
 
 import httpx
 import pytest
+from typer.testing import CliRunner
 
 from tests.support.databases import make_run_row, make_task_row
 from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import TaskState
@@ -19,6 +21,7 @@ from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges, TaskChang
 from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS, MAX_LOG_HEAD_CHARS
+from warrener_services.cli.__main__ import app
 from warrener_services.gateway.queries.logs import build_log_page
 from warrener_services.gateway.queries.runs import find_log_source
 
@@ -99,6 +102,13 @@ async def test_client_reads_a_log_in_pages_and_as_text(task: RunningTask, client
     ]
     with pytest.raises(NotFoundError):
         await client.get_logs(task.run, "b")
+
+
+async def test_cli_marks_lost_output(task: RunningTask, settings: Settings) -> None:
+    await task.write(("stdout", 0, "one\n", 0), ("stdout", 7, "end\n", 7))
+    runner = CliRunner(env={"WARRENER_GATEWAY": settings.listen_url})
+    done = await asyncio.to_thread(runner.invoke, app, ["logs", task.run, "a"])
+    assert (done.stdout, done.stderr) == ("one\nend\n", "\n[3 characters of stdout are missing here]\n")
 
 
 async def test_log_says_when_its_worker_has_stopped_sending(task: RunningTask) -> None:
