@@ -113,7 +113,6 @@ class ConfigValueView(ResponseModel):
     name: LongString
     value: LongString
     version: Int64
-    at: UtcDatetime
 
 
 class SettingDefinition(RequestModel):
