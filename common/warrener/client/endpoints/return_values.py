@@ -7,7 +7,7 @@ import tempfile
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, Protocol
 
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.json_utils import Json
@@ -20,10 +20,26 @@ from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
 
 if TYPE_CHECKING:
-    from warrener.client.endpoints.runs import RunApi
+    from warrener.api.runs import RunDetailView
+    from warrener.api.tasks import TaskDetailView
+    from warrener.client.connection import GatewayConnection
 
 
-async def read_run_result(client: RunApi[Any], run: str) -> Any:
+class RunReader(Protocol):
+    """The part of a client that reads a run's results."""
+
+    _connection: GatewayConnection
+
+    async def get_status(self, run: str, *, max_tasks: int | None = None) -> RunDetailView: ...
+    async def get_task(self, run: str, task: str) -> TaskDetailView: ...
+    async def get_output(self, run: str, task: str) -> Json: ...
+    async def locate_file(self, run: str, path: str) -> Path | None: ...
+    async def download_file(
+        self, run: str, path: str, destination: Path | str, *, inputs_of: str | None = None
+    ) -> None: ...
+
+
+async def read_run_result(client: RunReader, run: str) -> Any:
     """Return the Python value that a succeeded run's workflow returns.
 
     Large values are read in place if the server is on this host, and are downloaded otherwise. Files that tasks have
@@ -44,7 +60,7 @@ async def read_run_result(client: RunApi[Any], run: str) -> Any:
     return await _decode(client, detail.id, await client.get_output(detail.id, DRIVER_TASK))
 
 
-async def read_call_result(client: RunApi[Any], run: str, task: str) -> tuple[Any, BaseException | None]:
+async def read_call_result(client: RunReader, run: str, task: str) -> tuple[Any, BaseException | None]:
     """Return the value and the exception of a function job that has ended. See `read_run_result` for the rules."""
     detail = await client.get_task(run, task)
     if detail.state is TaskState.SUCCEEDED:
@@ -52,13 +68,13 @@ async def read_call_result(client: RunApi[Any], run: str, task: str) -> tuple[An
     return None, build_exception(detail.model_dump(), "", "", is_trusted=client._connection.is_local)  # noqa: SLF001
 
 
-async def _decode(client: RunApi[Any], run: str, node: Json) -> Any:
+async def _decode(client: RunReader, run: str, node: Json) -> Any:
     if not any(iter_references(node)):
         return _create_decoder(client, ValueStore(VALUES_DIR)).decode(node)
     return await _decode_with_files(client, run, node)
 
 
-async def download_call_arguments(client: RunApi[Any], run: str, call: str, node: Json, directory: Path) -> None:
+async def download_call_arguments(client: RunReader, run: str, call: str, node: Json, directory: Path) -> None:
     """Download the stored values to which the encoded arguments of a call refer, into the directory of a store.
 
     Raises:
@@ -71,12 +87,12 @@ async def download_call_arguments(client: RunApi[Any], run: str, call: str, node
         await run_blocking(partial(_verify, store, reference))
 
 
-def _create_decoder(client: RunApi[Any], store: ValueStore) -> Decoder:
+def _create_decoder(client: RunReader, store: ValueStore) -> Decoder:
     is_own = client._connection.is_local  # noqa: SLF001 - the jobs of such a server run as this user anyway
     return Decoder(store, may_import=False, trusts_all=is_own)
 
 
-async def _decode_with_files(client: RunApi[Any], run: str, node: Json) -> Any:
+async def _decode_with_files(client: RunReader, run: str, node: Json) -> Any:
     run_blocking = client._connection.run_blocking  # noqa: SLF001 - this module is part of the client
     directory, kept = Path(tempfile.mkdtemp(prefix="warrener-result-")), set[str]()
     try:
@@ -95,7 +111,7 @@ async def _decode_with_files(client: RunApi[Any], run: str, node: Json) -> Any:
         _remove_values(directory, kept)
 
 
-async def _locate_values(client: RunApi[Any], run: str, node: Json) -> Path | None:
+async def _locate_values(client: RunReader, run: str, node: Json) -> Path | None:
     """Return the directory of a run's stored values, if the values in `node` can be read there."""
     with suppress(NotFoundError):
         if local := await client.locate_file(run, VALUES_DIR):
@@ -115,7 +131,7 @@ def _remove_values(directory: Path, kept: set[str]) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-async def _download(client: RunApi[Any], run: str, digest: str, directory: Path, call: str | None = None) -> None:
+async def _download(client: RunReader, run: str, digest: str, directory: Path, call: str | None = None) -> None:
     try:
         await client.download_file(run, f"{VALUES_DIR}/{digest}", directory / digest, inputs_of=call)
     except NotFoundError as error:
