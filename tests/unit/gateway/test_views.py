@@ -12,8 +12,8 @@ from warrener_services.gateway.routes.alerts import build_alert_view
 
 
 def test_given_fields_override_row_and_missing_ones_have_defaults() -> None:
-    row = SimpleNamespace(start=3, text="stored", unrelated=1)
-    assert LogChunkView.from_row(row, text="given") == LogChunkView(start=3, text="given", at=None)
+    row = SimpleNamespace(stream="stdout", text="stored", unrelated=1)
+    assert LogChunkView.from_row(row, text="given") == LogChunkView(stream="stdout", text="given", missing=0)
 
 
 def test_alert_view_has_project_of_alert() -> None:
