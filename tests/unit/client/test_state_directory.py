@@ -144,12 +144,12 @@ async def test_scheduler_runs_for_its_clients_and_then_for_detached_runs(
 ) -> None:
     reader, first, last = (states.connect_to_control_socket(claim.record) for _ in range(3))
     async with serve(claim, state, unfinished := {"kept", "other"}):
-        assert await ask(reader, open=0) == {"slots": 0}
-        assert await ask(first, open=3) == await ask(last, open=5) == {"slots": 3}
+        assert await ask(reader, open=0) == {"slots": 0, "notice": ""}
+        assert await ask(first, open=3) == await ask(last, open=5) == {"slots": 3, "notice": ""}
         assert await ask(first, leave=True) == await ask(last, keep=["kept"], leave=True) == {"stays": True}
-        assert await ask(reader, open=0) == {"slots": 3}
+        assert await ask(reader, open=0) == {"slots": 3, "notice": ""}
         unfinished.remove("kept")
-        assert await ask(reader, open=0) == {"slots": 0}
+        assert await ask(reader, open=0) == {"slots": 0, "notice": ""}
 
 
 @pytest.mark.parametrize(
