@@ -28,7 +28,6 @@ from warrener.sdk.encoding import (
     to_readable,
 )
 from warrener.sdk.futures import Future
-from warrener.sdk.previews import add_previews
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, UNLIMITED, Decoder, Encoder, Placeholder
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_tree, list_tree
 from warrener.sdk.task_fields import escape, iter_leaves
@@ -319,6 +318,8 @@ class CallValues:
 
     def encode_result(self, value: Any) -> dict[str, Any]:
         """Return the `result` of a workflow with its stored `values`. The outputs that it names are delivered."""
+        from warrener.sdk.previews import add_previews
+
         encoded = self.encode_arguments({"": value}, id, is_stored=True)
         for path in encoded["paths"]:
             self.provide_path(path)

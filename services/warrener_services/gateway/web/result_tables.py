@@ -53,7 +53,7 @@ async def load_result_table(gateway: GatewayContext, run: RunId, name: str, sort
         )
 
     if column := sort.removeprefix("-"):
-        keys = {}
+        keys: dict[int, tuple[bool, float | str]] = {}
         for start in range(0, len(numbers), _BATCH_SIZE):
             batch = await read(numbers[start : start + _BATCH_SIZE], with_spec=column.startswith("argument"))
             keys |= {n: key for n, (_, cells) in sorted(batch.items()) if (key := _get_sort_key(cells.get(column)))}

@@ -41,5 +41,6 @@ async def load_source(gateway: GatewayContext, project: str, spec: Mapping[str, 
     own = spec.get("function", "").partition(":")[0].replace(".", "/") + ".py"
     file = files[path := next(name for name in (path, own, *files) if name in files)]
     row = (await gateway.read(lambda tx: tx.uploads.list_contents(project, [file.digest]))).get(file.digest)
-    head = ((row and await gateway.read(lambda tx: tx.uploads.get_chunk(row, 0))) or b"")[:_MAX_BYTES]
+    chunk = await gateway.read(lambda tx: tx.uploads.get_chunk(row, 0)) if row else None
+    head = (chunk or b"")[:_MAX_BYTES]
     return Source([*files], path, head.decode(errors="replace"), len(head) < file.size_bytes)
