@@ -23,7 +23,7 @@ from importlib import import_module
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 
-from warrener.sdk.futures import Future, Request, find_runner, get_runner
+from warrener.sdk.futures import Future, Request, find_runner, get_runner, load_launcher
 from warrener.sdk.options import COMMON_OPTIONS, WORKER_OPTIONS, TaskOptions, WorkflowOptions
 
 if TYPE_CHECKING:
@@ -228,8 +228,8 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         result: R_co
         if (runner := find_runner()) is not None:
             result = runner.call(self._build_request(args, kwargs))
-        else:  # The client is imported by name, because it builds on this package and is not installed where jobs run.
-            result = import_module("warrener.local.python_runs").run_workflow(self, args, kwargs)
+        else:
+            result = load_launcher("workflow")(self, args, kwargs)
         return result
 
     def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:

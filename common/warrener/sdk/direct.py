@@ -5,10 +5,9 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from contextvars import copy_context
-from importlib import import_module
 from typing import Any, TypeVar
 
-from warrener.sdk.futures import ACTIVE_RUNNER, CurrentRun, Future, Request, replace_futures
+from warrener.sdk.futures import ACTIVE_RUNNER, CurrentRun, Future, Request, load_launcher, replace_futures
 
 R = TypeVar("R")
 
@@ -40,7 +39,7 @@ class DirectRunner:
         options = replace_futures(request.options, _get_result)
         args, kwargs = replace_futures((request.args, request.kwargs), _get_result)
         if request.kind in ("shell", "wait"):  # These need more of Warrener than the host of a job may have.
-            return import_module("warrener.local.direct_calls").run(request._replace(options=options, kwargs=kwargs))
+            return load_launcher("direct_call")(request._replace(options=options, kwargs=kwargs))
         context, first = copy_context(), len(self._futures)
         context.run(ACTIVE_RUNNER.set, self if request.kind == "workflow" else None)
         result = context.run(request.subject.function, *args, **kwargs)

@@ -5,11 +5,10 @@ from __future__ import annotations
 import sys
 from concurrent import futures
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, TypeVar
 
 from warrener.sdk.decorators import validate_option_names
-from warrener.sdk.futures import find_runner
+from warrener.sdk.futures import find_runner, load_launcher
 from warrener.sdk.options import WORKER_OPTIONS, TaskOptions
 
 if TYPE_CHECKING:
@@ -63,7 +62,7 @@ class Executor(futures.Executor):
                 "a job cannot create an Executor; if a script does that when it is imported, "
                 'move the code under if __name__ == "__main__":'
             )
-        create_run = import_module("warrener.local.executor_runs").ExecutorRun
+        create_run = load_launcher("executor")
         self._run = create_run(options, max_workers, batch_options=batch_options, pilots=pilots, profile=profile)
         self._max_workers: int = self._run.parallelism  # Dask and other libraries read this.
 

@@ -7,8 +7,9 @@ Anywhere else, it is a `warrener.sdk.direct.DirectRunner`, which does the work a
 from __future__ import annotations
 
 from contextvars import ContextVar
+from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -119,6 +120,20 @@ def find_runner() -> Runner | None:
 def get_runner() -> Runner:
     """Return the result of `find_runner`, or else a runner that makes plain calls."""
     return find_runner() or import_module("warrener.sdk.direct").DirectRunner()
+
+
+@cache
+def load_launcher(name: Literal["workflow", "executor", "direct_call"]) -> Callable[..., Any]:
+    """Return a function that starts work outside a run. Raise `RuntimeError` where only the SDK is present.
+
+    Jobs get only the SDK, so it cannot depend on the client. A full installation registers these as entry points.
+    """
+    from importlib.metadata import entry_points
+
+    if not (found := entry_points(group="warrener_sdk.launchers", name=name)):
+        raise RuntimeError("Warrener is not installed in this Python; install it, or make this call in a workflow")
+    launcher: Callable[..., Any] = found[name].load()
+    return launcher
 
 
 class CurrentRun:
