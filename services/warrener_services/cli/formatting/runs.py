@@ -278,7 +278,7 @@ def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
     command = f"rerun {run.id}" if can_retry else f"rerun {run.id} --from {quote(failed.name)}"
     lines = [f"Run it again: warrener {command}", "If you have edited the workflow, add --with FILE."]
     if any(task.kind == "stage" and task.state == TaskState.SUCCEEDED for task in run.tasks):
-        lines.append("This does not stage files again. If you have changed an input file, submit a new run.")
+        lines.append("Files from HTTP and SSH hosts are not staged again. If one has changed, submit a new run.")
     return lines
 
 

@@ -45,7 +45,7 @@ def test_failed_run_warns_that_a_retry_keeps_staged_files(kind, warns):
         make_task("count", "job", TaskState.FAILED),
     ]
     lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
-    assert any("does not stage files again" in line for line in lines) is warns
+    assert any("are not staged again" in line for line in lines) is warns
 
 
 def test_failed_run_explains_how_to_rerun_an_edited_workflow():
