@@ -48,7 +48,9 @@ def describe_type(schema: Schema, describe_reference: Callable[[str], str]) -> s
     forms = [{**schema, "type": one} for one in kind] if isinstance(kind, list) else None
     if forms := forms or (kind == "any" and (schema.get("anyOf") or schema.get("oneOf"))):
         described = (describe_type(form, describe_reference) for form in forms if form.get("type") != "null")
-        return " or ".join(dict.fromkeys(described))
+        # A form can have alternatives of its own. Those in parentheses belong to a list or a mapping.
+        choices = (choice for text in described for choice in ([text] if " of (" in text else text.split(" or ")))
+        return " or ".join(dict.fromkeys(choices))
     name, inner = {
         "array": ("list", schema.get("items")),
         "object": ("mapping", schema.get("additionalProperties")),
