@@ -46,23 +46,20 @@ class DispatchCredit(NamedTuple):
     """The credit for tasks that must not wait in a broker queue: the free slots only."""
 
 
-def compute_credit(
-    *, slots: int, in_flight: int, per_second: float, max_prefetch: float = math.inf, ending_soon: float = math.inf
-) -> DispatchCredit:
+def compute_credit(*, slots: int, in_flight: int, per_second: float, ending_soon: float = math.inf) -> DispatchCredit:
     """Return how many more slots' worth of tasks may be dispatched to a task queue now. Without workers, it is zero.
 
     Args:
         slots: The number of slots available to this scheduler.
         in_flight: The number of slots that its in-flight tasks use.
         per_second: The rate at which tasks complete.
-        max_prefetch: The maximum number of slots to dispatch beyond the free ones.
         ending_soon: The number of tasks that are expected to finish in a moment.
     """
     if slots <= 0:
         return DispatchCredit(0, 0, 0)
     free = slots - in_flight
-    prefetch = min(math.ceil(per_second * PREFETCH_WINDOW.total_seconds()), max_prefetch)
-    return DispatchCredit(max(0, free + int(prefetch)), max(0, free + int(min(prefetch, ending_soon))), max(0, free))
+    prefetch = math.ceil(per_second * PREFETCH_WINDOW.total_seconds())
+    return DispatchCredit(max(0, free + prefetch), max(0, free + int(min(prefetch, ending_soon))), max(0, free))
 
 
 def divide_slots(slots: int, demands: Mapping[str, int]) -> dict[str, int]:

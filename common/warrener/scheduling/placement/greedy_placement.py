@@ -48,12 +48,12 @@ CohortCost = tuple[int, EquivalentNodeGroup]
 class PlacementCostTable:
     """Computes and caches the cost of placing each kind of task on each worker, regardless of free capacity."""
 
-    def __init__(self, nodes: Sequence[PlacementNode], candidates: Iterable[PlacementCandidate] = ()) -> None:
-        """Create a table. Passing the expected `candidates` in advance avoids rebuilding the cohorts later."""
+    def __init__(self, nodes: Sequence[PlacementNode]) -> None:
+        """Create a table for some workers."""
         self.nodes = nodes
         self._costs_by_candidate: dict[PlacementCandidate, list[CohortCost]] = {}
         self._single_node_cohorts: dict[int, EquivalentNodeGroup] = {}
-        self._build_cohorts(frozenset[str]().union(*(candidate.names for candidate in candidates)))
+        self._build_cohorts(frozenset())
 
     def get_costs(self, candidate: PlacementCandidate) -> list[CohortCost]:
         """Return the groups of equivalent workers that can run a task, each with the cost of placing the task there.

@@ -413,6 +413,6 @@ def _collect_notifications(
     ):
         raise ValueError(
             f"expected at most {_MAX_NOTIFICATIONS:,} notifications, "
-            "each a ExternalJobEnded or a DatasetVersionAnnounced"
+            "each an ExternalJobEnded or a DatasetVersionAnnounced"
         )
     return found

@@ -34,7 +34,7 @@ from warrener.scheduling.wait_state import TaskWaitState, parse_wait_state
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
-from warrener_services.scheduler.lifecycle.priorities import restore_queue_times
+from warrener_services.scheduler.lifecycle.priorities import restore_queue_time
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, get_block_condition
 from warrener_services.scheduler.tick.outbox import format_event_prefix
@@ -128,7 +128,7 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         row.cache_miss = lead["reason"]
         _resume_after_wait(tick, row, replace(state, ticket=None, leader_ticket=wakeup.ticket))
         if lead["has_followed"]:
-            _keep_queue_time(tick, row)
+            restore_queue_time(tick, row, state.first_lookup_at, state.first_lookup_at)
     elif reason is TaskWakeReason.MET:
         _resume_after_wait(tick, row, _build_met_state(str(state.text), wakeup.value))
     elif reason is TaskWakeReason.UPSTREAM_FAILED:
@@ -136,12 +136,6 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         tick.transition(row, TaskTransition.UPSTREAM_FAIL, cause=AWAITED_RUN_FAILED, message=wakeup.message)
     else:
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause(reason), message=wakeup.message)
-
-
-def _keep_queue_time(tick: Tick, row: TaskRow) -> None:
-    """Give a task its original place in the queue. Otherwise each handover would send it back."""
-    if (since := row.wait_state.first_lookup_at) is not None:
-        restore_queue_times(tick, [(row, since, since)])
 
 
 @lru_cache(maxsize=1)  # The tasks of a shared wait get one object, which is then serialized only once.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from datetime import datetime
 
 from warrener.core.task_kinds import TaskKind
@@ -24,22 +23,20 @@ def set_priority(tick: Tick, row: TaskRow, priority: int) -> None:
     state, priority = row.state, min(priority, get_max_priority(tick, row))
     if row.priority == priority or state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return
-    ages = [(row, row.ready_at, row.queued_at)] if row.ready_at else []
+    ready_at, queued_at = row.ready_at, row.queued_at
     if state is TaskState.READY:
         tick.transition(row, TaskTransition.HOLD, due_at=None)  # Its position in the ready queue changes.
     row.priority, row.level = priority, get_initial_level(priority)
     tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The priority is written with the spec.
     if state is TaskState.READY:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
-        restore_queue_times(tick, ages)
+        restore_queue_time(tick, row, ready_at, queued_at)
     elif state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW:
         propagate_priority_to_child(tick, row)
 
 
-def restore_queue_times(tick: Tick, ages: Iterable[tuple[TaskRow, datetime, datetime | None]]) -> None:
-    """Restore the original queue times of tasks that were made ready again, so that they keep their position."""
-    for row, ready_at, queued_at in ages:
-        if row.state is TaskState.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
-            tick.update_task(
-                row, ready_at=ready_at, queued_at=queued_at, level=get_aged_level(row.priority, tick.now - ready_at)
-            )
+def restore_queue_time(tick: Tick, row: TaskRow, ready_at: datetime | None, queued_at: datetime | None) -> None:
+    """Restore the original queue times of a task that was made ready again, so that it keeps its position."""
+    if ready_at and row.state is TaskState.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
+        level = get_aged_level(row.priority, tick.now - ready_at)
+        tick.update_task(row, ready_at=ready_at, queued_at=queued_at, level=level)

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter, itemgetter
-from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES, RunTransition
 from warrener.core.task_kinds import DELETE_SUFFIX, TaskKind
 from warrener.core.task_states import (
@@ -626,22 +625,16 @@ _INITIAL_FIELDS = dict.fromkeys(
 
 def _restore_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> None:
     """Give the reopened items that have no spec an unresolved one, so that their templates are rendered again."""
-    if empty := [row for row in items if row.spec == EMPTY_SPEC]:
-        for row, spec in _iter_item_specs(tick, map_task, parse_unresolved_spec(map_task), empty):
-            tick.tasks.replace_spec(row, dump_json(spec), templated=True)
-            tick.tasks.reset_resume_point(row)
-
-
-def _iter_item_specs(
-    tick: Tick, map_task: TaskRow, unresolved_spec: Mapping[str, Any], items: list[TaskRow]
-) -> Iterator[tuple[TaskRow, dict[str, Json]]]:
-    """Yield each item that is in the map's current list, with a new unresolved spec."""
-    stored_map = tick.maps.get_row(map_task.ref)
+    empty = sorted((row for row in items if row.spec == EMPTY_SPEC), key=attrgetter("n"))
+    if not empty or (stored_map := tick.maps.get_row(map_task.ref)) is None:
+        return
+    unresolved_spec = parse_unresolved_spec(map_task)
     chunk_start, values = 0, list[MapItem]()
-    for row in sorted(items, key=attrgetter("n")):
-        if stored_map is None or row.n < stored_map.first:
+    for row in empty:
+        if (index := row.n - stored_map.first) < 0:  # The item is not in the map's current list.
             continue
-        index = row.n - stored_map.first
         if index >= chunk_start + len(values):
             chunk_start, values = tick.maps.get_item_chunk(map_task.ref, index)
-        yield row, build_item_spec(unresolved_spec, values[index - chunk_start])
+        spec = build_item_spec(unresolved_spec, values[index - chunk_start])
+        tick.tasks.replace_spec(row, dump_json(spec), templated=True)
+        tick.tasks.reset_resume_point(row)

@@ -107,9 +107,7 @@ class _RunFiles:
 
         An item releases only the items that it needs. Everything else is examined when its map has finished.
         """
-        name, index = self._locate(finished)
-        is_removed = name not in self._graph.writers and name not in self._graph.readers
-        pending = [(one, index) for one in (self._graph.readers if is_removed and index is None else [name])]
+        pending = [self._locate(finished)]
         seen: set[tuple[str, int | None]] = set()
         while pending:
             name, index = step = pending.pop()

@@ -25,7 +25,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.events.wait_conditions import Condition, dump_conditions
-from warrener.scheduling.wait_state import CHECKING_CACHE, INITIAL_WAIT_STATE, LastAwaitRecord
+from warrener.scheduling.wait_state import CHECKING_CACHE, LastAwaitRecord
 from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     build_context,
@@ -71,17 +71,6 @@ def reset_wait_clock(tick: Tick, row: TaskRow) -> None:
     """Forget a task's previous wait, so that the next one has its own start time and its own events."""
     if row.wait_state.last_await is not None:
         tick.update_wait_state(row, last_await=None)
-
-
-def reset_wait_state(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Json]) -> None:
-    """Clear the wait state of a task that gets a new spec.
-
-    If the new spec also has `awaits`, the history is kept, so that a map's items can still use the awaited values.
-    """
-    clear_wait_state(tick, row)
-    if "awaits" not in unresolved_spec.get("data", ()):
-        tick.tasks.mark_dirty(row)
-        row.wait_state = INITIAL_WAIT_STATE
 
 
 def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
@@ -282,9 +271,3 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
     except TaskFailedError:
         return False
     return key is not None and key.digest == row.wait_state.cache_key
-
-
-def repeat_attempt(tick: Tick, row: TaskRow, message: str) -> None:
-    """End a task's attempt without counting it against the task's retries, and schedule another attempt."""
-    tick.record_attempt(row, TaskTransition.REPEAT, None, message)
-    tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now)

@@ -256,9 +256,6 @@ class TickOutbox:
             self.best_effort.append(
                 self._encode_message(CONTROL_EXCHANGE, f"wake.{shard}", wake, mandatory=False, expires=_WAKE_TTL)
             )
-        self._accepted.clear()
-        self._replies.clear()
-        self._shards_to_wake.clear()
 
     def _flush_replies(self, worker: str, instance_id: InstanceId, replies: _WorkerReplies) -> None:
         """Serialize the replies to one worker instance, using several messages if they are too large for one."""
