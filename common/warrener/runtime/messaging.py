@@ -19,6 +19,7 @@ import structlog
 from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration
 from warrener.broker.topology import (
     ALERTS_QUEUE,
+    CONTROL_EXCHANGE,
     INBOX_EXCHANGE,
     REPORTS_EXCHANGE,
     get_reply_queue,
@@ -106,6 +107,11 @@ def build_inbox_message(
         INBOX_EXCHANGE, key, body.KIND, raw, message_id, durable=False, mandatory=False,
         expires=timedelta(seconds=ttl_s), headers={} if signer is None else {SIGNATURE_HEADER: signer.sign(raw)},
     )  # fmt: skip
+
+
+def build_hint_message(topic: str, body: MessageBody, message_id: str) -> Message:
+    """Build a message for a control topic. Losing it must be harmless."""
+    return Message(CONTROL_EXCHANGE, topic, body.KIND, encode(body), message_id, durable=False, mandatory=False)
 
 
 async def request_reply(

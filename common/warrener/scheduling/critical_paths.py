@@ -11,7 +11,9 @@ Starting the ready task with the highest rank first keeps the run's critical pat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import TypeVar
 
 
@@ -24,22 +26,25 @@ def compute_upward_ranks(needs: Sequence[Sequence[int]], expected_s: Sequence[fl
         needs: For each task number, the numbers of its dependencies. The graph must have no cycles.
         expected_s: The expected run time of each task.
     """
-    downstream_s = [0.0] * len(needs)  # The highest rank among each task's successors so far.
-    unranked_successors = [0] * len(needs)  # How many of each task's successors have no rank yet.
-    for task_needs in needs:
-        for upstream in task_needs:
-            unranked_successors[upstream] += 1
-    ranks = [0.0] * len(needs)
-    ready = [task for task, count in enumerate(unranked_successors) if not count]
-    while ready:
-        task = ready.pop()
-        rank = ranks[task] = expected_s[task] + downstream_s[task]
+    ranks = [0.0] * len(needs)  # Until a task is visited, this is the highest rank among its successors so far.
+    for task in iter_reverse_topological(needs):
+        ranks[task] += expected_s[task]
         for upstream in needs[task]:
-            downstream_s[upstream] = max(downstream_s[upstream], rank)
-            unranked_successors[upstream] -= 1
-            if not unranked_successors[upstream]:
-                ready.append(upstream)
+            ranks[upstream] = max(ranks[upstream], ranks[task])
     return ranks
+
+
+def iter_reverse_topological(needs: Sequence[Sequence[int]]) -> Iterator[int]:
+    """Yield every task after its successors, one chain at a time, so that the first tasks can start early."""
+    remaining = Counter(chain.from_iterable(needs))
+    free = [n for n in reversed(range(len(needs))) if not remaining[n]]
+    while free:
+        n = free.pop()
+        yield n
+        for upstream in needs[n]:
+            remaining[upstream] -= 1
+            if not remaining[upstream]:
+                free.append(upstream)
 
 
 T = TypeVar("T", int, str)
@@ -56,7 +61,7 @@ def find_downstream(start: Iterable[T], get_successors: Callable[[T], Iterable[T
     return found
 
 
-def build_successor_lists(needs: Sequence[Sequence[int]]) -> list[list[int]]:
+def build_successor_lists(needs: Sequence[Iterable[int]]) -> list[list[int]]:
     """Convert each task's list of dependencies into each task's list of successors."""
     successors: list[list[int]] = [[] for _ in needs]
     for n, task_needs in enumerate(needs):

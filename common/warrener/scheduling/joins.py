@@ -81,11 +81,16 @@ without.
 CORRUPT_CONDITION = EdgeCondition("(corrupt)")
 """Replaces a stored condition that cannot be read. The downstream task fails when the upstream task finishes."""
 
+_DEFAULT_VERDICTS = {
+    S.SUCCEEDED: V.SATISFIED,
+    S.SKIPPED: V.VOID,
+    S.FAILED: V.BROKEN,
+    S.EXPIRED: V.BROKEN,
+    S.CANCELLED: V.BROKEN,
+    S.UPSTREAM_FAILED: V.BROKEN,
+}
 EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
-    "succeeded": {
-        S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
-        S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
-    },
+    "succeeded": _DEFAULT_VERDICTS,
     "failed": {
         S.FAILED: V.SATISFIED, S.EXPIRED: V.SATISFIED,
         S.SUCCEEDED: V.VOID, S.SKIPPED: V.VOID, S.CANCELLED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
@@ -98,29 +103,13 @@ EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
         S.SKIPPED: V.SATISFIED,
         S.SUCCEEDED: V.VOID, S.FAILED: V.VOID, S.EXPIRED: V.VOID, S.CANCELLED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
-    "case": {
-        # This applies if the switch chose one of the edge's cases. Otherwise the edge is void.
-        S.SUCCEEDED: V.SATISFIED,
-        S.SKIPPED: V.VOID,
-        S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
-    },
+    # This applies if the switch chose one of the edge's cases. Otherwise the edge is void.
+    "case": _DEFAULT_VERDICTS,
     # This applies only if the upstream map has no items. Otherwise the downstream map starts with the first item.
-    "each": {
-        S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
-        S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
-    },
-    "any_producer": {
-        S.SUCCEEDED: V.PRODUCED, S.SKIPPED: V.NOT_PRODUCED,
-        S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
-    },
-    "not_failed": {
-        S.SUCCEEDED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,
-        S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
-    },
-    "finished": {
-        S.SUCCEEDED: V.NEUTRAL, S.FAILED: V.NEUTRAL, S.EXPIRED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,
-        S.CANCELLED: V.NEUTRAL, S.UPSTREAM_FAILED: V.NEUTRAL,
-    },
+    "each": _DEFAULT_VERDICTS,
+    "any_producer": _DEFAULT_VERDICTS | {S.SUCCEEDED: V.PRODUCED, S.SKIPPED: V.NOT_PRODUCED},
+    "not_failed": _DEFAULT_VERDICTS | {S.SUCCEEDED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL},
+    "finished": dict.fromkeys(_DEFAULT_VERDICTS, V.NEUTRAL),
 }  # fmt: skip
 """The verdict on an edge, by its condition and the final state of its upstream task."""
 

@@ -25,6 +25,7 @@ from typing import NamedTuple
 from pydantic import ConfigDict, TypeAdapter
 
 from warrener.core.task_kinds import MAP_GROUP_SUFFIX
+from warrener.scheduling.critical_paths import build_successor_lists
 from warrener.scheduling.joins import ON_FAILED, ON_SKIPPED, ON_SUCCEEDED, EdgeCondition
 from warrener.scheduling.task_policy import TaskPolicy
 
@@ -203,17 +204,9 @@ def _index_parts(parts: Sequence[_Part]) -> dict[int, int]:
     return {position: index for index, part in enumerate(parts) for position in part.positions}
 
 
-def _reverse_edges(needs: Sequence[Iterable[int]]) -> list[list[int]]:
-    successors: list[list[int]] = [[] for _ in needs]
-    for node, own in enumerate(needs):
-        for need in own:
-            successors[need].append(node)
-    return successors
-
-
 def _compute_levels(needs: Sequence[Sequence[int]] | Sequence[set[int]]) -> list[int]:
     """Return the length of the longest path to each node, or -1 if the node is in a cycle or depends on one."""
-    successors, unmet, levels = _reverse_edges(needs), [len(own) for own in needs], [-1] * len(needs)
+    successors, unmet, levels = build_successor_lists(needs), [len(own) for own in needs], [-1] * len(needs)
     current, level = [node for node, count in enumerate(unmet) if not count], 0
     while current:
         following = []
@@ -231,7 +224,7 @@ def _find_cyclic(needs: Sequence[set[int]], levels: Sequence[int]) -> list[int]:
     """Return the nodes that are in a cycle, or on a path between two cycles."""
     if -1 not in levels:
         return []
-    reverse_levels = _compute_levels(_reverse_edges(needs))
+    reverse_levels = _compute_levels(build_successor_lists(needs))
     return [node for node, level in enumerate(levels) if level == reverse_levels[node] == -1]
 
 

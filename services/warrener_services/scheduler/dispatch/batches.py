@@ -18,6 +18,7 @@ from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.trace_ids import format_traceparent
 from warrener.db.rows.tasks import TaskRow
+from warrener.messages.base import split_into_batches
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch, UploadDownloadLink
 from warrener.messages.encryption import encrypt, unseal
 from warrener.messages.signing import SIGNATURE_HEADER
@@ -102,16 +103,7 @@ def _split_into_batches(
 ) -> Iterator[list[TaskRow]]:
     mean = timedelta(seconds=state.attempts.queue_loads[batchable[0].pool_queue].mean_s)
     size = compute_batch_size(dispatches=len(batchable), workers=workers, mean=mean, has_history=has_history)
-    batch: list[TaskRow] = []
-    size_bytes = 0
-    for row in batchable:
-        if batch and (len(batch) == size or size_bytes + len(row.spec) > MAX_BATCH_BYTES):
-            yield batch
-            batch, size_bytes = [], 0
-        batch.append(row)
-        size_bytes += len(row.spec)
-    if batch:
-        yield batch
+    return split_into_batches(batchable, lambda row: len(row.spec), max_items=size, max_size=MAX_BATCH_BYTES)
 
 
 def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, ttl: timedelta | None = None) -> None:

@@ -10,8 +10,8 @@ finds the pending command and plans it again.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from warrener.core.run_states import FINAL_RUN_STATES, choose_final_transition
@@ -19,16 +19,14 @@ from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.db.base import Transaction
 from warrener.db.changes import (
     AttemptChanges,
+    BrokerMessageChanges,
     ChangeSet,
-    EventProcessorQueueChanges,
-    MapTaskChanges,
-    RunCommandChanges,
     TaskChanges,
-    WorkerFailureChanges,
 )
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, EndedAttemptRow
+from warrener.db.rows.tasks import EndedAttemptRow
+from warrener.messages.base import split_into_batches
 from warrener.scheduling.alerts import Alert
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.handlers.run_commands import execute_command
@@ -97,7 +95,9 @@ def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[RunRe
         if change.row.state not in FINAL_TASK_STATES and change.row.n not in maps
     ]
     rest = [change for change in changes.tasks.updated if change.row.state in FINAL_TASK_STATES or change.row.n in maps]
-    for batch in _batch_task_changes(unfinished):
+    for batch in split_into_batches(
+        unfinished, lambda change: len(change.row.spec), max_items=CHUNK_TASKS, max_size=CHUNK_BYTES
+    ):
         yield RunReopenChunk(
             ChangeSet(
                 tasks=TaskChanges(updated=batch),
@@ -105,32 +105,14 @@ def _split_into_chunks(changes: ChangeSet, run: RunRow | None) -> Iterator[RunRe
                 alerts=[entry for change in batch for entry in alerts.pop(f"{change.row.run}/{change.row.name}", ())],
             )
         )
-    last = ChangeSet(
+    last = replace(
+        changes,
         tasks=TaskChanges(updated=rest),
         attempts=AttemptChanges(ended=[entry for change in rest for entry in attempts[change.row.n]]),
-        maps=MapTaskChanges(
-            updated=changes.maps.updated,
-            new=changes.maps.new,
-            new_items=changes.maps.new_items,
-            removed_items=changes.maps.removed_items,
-        ),
         alerts=[entry for batch in alerts.values() for entry in batch],
-        commands=RunCommandChanges(new=changes.commands.new, audit_entries=changes.commands.audit_entries),
-        workers=WorkerFailureChanges(cleared_crash_counts=changes.workers.cleared_crash_counts),
-        events=EventProcessorQueueChanges(inbox_items=changes.events.inbox_items),
+        messages=BrokerMessageChanges(),  # The tick that writes the chunk sends its own events.
     )
     yield RunReopenChunk(last, run, is_last=True)
-
-
-def _batch_task_changes(changes: Sequence[ConditionalTaskUpdate]) -> Iterator[Sequence[ConditionalTaskUpdate]]:
-    start = size = 0
-    for end, change in enumerate(changes):
-        if end - start == CHUNK_TASKS or size >= CHUNK_BYTES:
-            yield changes[start:end]
-            start, size = end, 0
-        size += len(change.row.spec)
-    if start < len(changes):
-        yield changes[start:]
 
 
 def write_reopened_chunk(tick: Tick, run: RunRow, chunk: RunReopenChunk) -> bool:

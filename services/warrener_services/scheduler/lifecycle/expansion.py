@@ -7,7 +7,7 @@ start as soon as it is in the database. After an interruption, only the missing 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -21,7 +21,12 @@ from warrener.db.rows.map_tasks import MapItemChunkRow
 from warrener.db.rows.run_graphs import TaskGroupingRow, get_revision
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.critical_paths import build_successor_lists, compute_upward_ranks, find_downstream
+from warrener.scheduling.critical_paths import (
+    build_successor_lists,
+    compute_upward_ranks,
+    find_downstream,
+    iter_reverse_topological,
+)
 from warrener.scheduling.ordering import NEVER, get_initial_level
 from warrener.scheduling.task_groups import GroupableTask, group_tasks
 from warrener.scheduling.task_policy import parse_policy
@@ -137,7 +142,7 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
     paths_s = compute_upward_ranks(
         needs, [get_planned_duration_s(task, inputs.means_s.get(task.name)) for task in plan.tasks]
     )
-    missing = [n for n in _iter_reverse_topological(needs, followers) if n not in inputs.existing]
+    missing = [n for n in iter_reverse_topological(needs) if n not in inputs.existing]
     # Write `finally` tasks first, because they must exist when all other tasks have finished. Write tasks that generate
     # tasks, and their upstream tasks, last, because the run must be complete before it can be extended.
     late = find_downstream((task.n for task in plan.tasks if task.policy.generates_tasks), needs.__getitem__)
@@ -188,19 +193,6 @@ def _build_grouping_row(run: RunRow, plan: RunPlan) -> TaskGroupingRow:
         for task in plan.tasks
     ]
     return TaskGroupingRow(run.id, get_revision(run), group_tasks(tasks).to_json())
-
-
-def _iter_reverse_topological(needs: Sequence[Sequence[int]], followers: Sequence[Sequence[int]]) -> Iterator[int]:
-    """Yield every task after its successors, one chain at a time, so that the first tasks can start early."""
-    remaining = [len(batch) for batch in followers]
-    free = [n for n in reversed(range(len(needs))) if not remaining[n]]
-    while free:
-        n = free.pop()
-        yield n
-        for upstream in needs[n]:
-            remaining[upstream] -= 1
-            if not remaining[upstream]:
-                free.append(upstream)
 
 
 def build_task_row(

@@ -28,6 +28,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskF
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
+from warrener.messages.base import split_into_batches
 from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, MAX_QUERIES, InputDigests, Layer, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
@@ -205,13 +206,9 @@ def send_input_queries(tick: Tick) -> None:
             groups.setdefault(group, []).append((row, query))
     tick.tasks.input_queries.clear()
     for (*_, code, gpus), queries in groups.items():
-        pending = queries[::-1]
-        while pending:
-            batch, size_bytes = [pending.pop()], 0
-            while pending and len(batch) < MAX_QUERIES:
-                if (size_bytes := size_bytes + len(batch[-1][1])) + len(pending[-1][1]) > _MAX_BATCH_BYTES:
-                    break
-                batch.append(pending.pop())
+        for batch in split_into_batches(
+            queries, lambda entry: len(entry[1]), max_items=MAX_QUERIES, max_size=_MAX_BATCH_BYTES
+        ):
             # The first task that uses files decides the run's site, so this one must go where the jobs can.
             spec = ({"code": code} if code else {}) | ({"resources": {"gpus": gpus}} if gpus else {})
             helper = add_file_helper(tick, batch[0][0], INPUTS_SUFFIX, spec | {FILES_FIELD: {"queries": []}})

@@ -132,13 +132,8 @@ class RunGraph:
 
     def collect_downstream(self, tasks: Iterable[int]) -> set[int]:
         """Return these tasks and everything downstream of them, including the `finally` tasks."""
-        downstream: dict[int, list[int]] = defaultdict(list)
-        for need, n, _ in self.needs:
-            downstream[need].append(n)
         start = set(tasks)
-        return find_downstream(
-            start if self.are_all_final_tasks(start) else start | self.final_tasks, downstream.__getitem__
-        )
+        return _find_downstream(self, start if self.are_all_final_tasks(start) else start | self.final_tasks)
 
     def group_items_by_map(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
         """Return the map items among these tasks, grouped by the task number of their map."""
@@ -412,7 +407,7 @@ def _reset_resume_points(tick: Tick, graph: RunGraph, rerun: set[int], discarded
     followers = {n for need, n, _ in graph.needs if need in rerun}
     if not graph.are_all_final_tasks(rerun):
         followers |= graph.final_tasks
-    downstream = _find_downstream(graph, followers, lambda *_: True)
+    downstream = _find_downstream(graph, followers)
     for n in sorted(not_retried | downstream):
         if not _is_active(rows[n]):
             tick.tasks.reset_resume_point(rows[n])
@@ -538,7 +533,7 @@ def _reopen_maps(
 
 
 def _find_downstream(
-    graph: RunGraph, start: set[int], follows: Callable[[int, EdgeCondition | None], bool]
+    graph: RunGraph, start: set[int], follows: Callable[[int, EdgeCondition | None], bool] = lambda *_: True
 ) -> set[int]:
     """Return the start tasks and all tasks reachable from them along the edges that `follows` accepts."""
     followers: dict[int, list[int]] = defaultdict(list)

@@ -7,15 +7,14 @@ from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 
-from warrener.broker.base import Broker, Message
-from warrener.broker.topology import CONTROL_EXCHANGE
+from warrener.broker.base import Broker
 from warrener.core.clock import Clock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, StoreUnavailableError
 from warrener.core.ids import new_token
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Store
 from warrener.external.base import validate_output
-from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.sensors import (
     MAX_SENSOR_CHECKS,
@@ -25,7 +24,7 @@ from warrener.messages.sensors import (
     SensorResult,
 )
 from warrener.runtime.component_restarts import run_with_restarts
-from warrener.runtime.messaging import request_reply
+from warrener.runtime.messaging import build_hint_message, request_reply
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.events.conditions.base import SensorRequest
@@ -62,9 +61,7 @@ class EventProcessorLoop:
             while True:
                 self.signal.clear()
                 if (pause_s := await self._step(tasks)) > 0:
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(pause_s):
-                            await self.signal.wait()
+                    await wait_for_event(self.signal, pause_s)
                 await asyncio.sleep(_MIN_PAUSE_S)
 
     async def _step(self, tasks: asyncio.TaskGroup) -> float:
@@ -88,22 +85,9 @@ class EventProcessorLoop:
             self._has_wakeups.clear()
             shards = sorted(self._processor.shards_to_wake)
             self._processor.shards_to_wake.clear()
-            body, name = (
-                encode(SchedulerWakeupMessage(shards=shards, event_processor=True)),
-                new_token(self._config.rng),
-            )
+            body = SchedulerWakeupMessage(shards=shards, event_processor=True)
             with suppress(BrokerUnavailableError):
-                await self._broker.publish(
-                    Message(
-                        CONTROL_EXCHANGE,
-                        "wake",
-                        SchedulerWakeupMessage.KIND,
-                        body,
-                        name,
-                        durable=False,
-                        mandatory=False,
-                    )
-                )
+                await self._broker.publish(build_hint_message("wake", body, new_token(self._config.rng)))
 
     def _send_sensor_checks(self, tasks: asyncio.TaskGroup) -> None:
         requests, fleet, now = self._processor.sensors.requests, self._engine.state.fleet, self._clock.now()

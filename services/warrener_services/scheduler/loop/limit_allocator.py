@@ -27,11 +27,11 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 
 from warrener.core.clock import Clock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.durations import MAX_DURATION
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage
@@ -62,9 +62,7 @@ class LimitAllocator:
     async def run(self) -> None:
         """Keep adjusting this scheduler's share of each concurrency limit to its demand, until cancelled."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_REBALANCE_INTERVAL_S):
-                    await self._requested.wait()
+            await wait_for_event(self._requested, _REBALANCE_INTERVAL_S)
             # Read the state after the wait, because a reload may have added allocations that nothing requested.
             state = self._engine.state
             is_shared = bool(state.peers.others and state.limits.caps)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from contextlib import suppress
 from random import Random
 from typing import Any
 
@@ -19,6 +18,7 @@ from warrener.broker.topology import (
     find_destination_queue,
 )
 from warrener.core.backoff import Backoff
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 from warrener.messages.submissions import SubmitReply
 from warrener_services.scheduler.loop.crash_points import crash_point
@@ -96,9 +96,7 @@ class OutboxPublisher:
         warn_at_s, has_warned = asyncio.get_running_loop().time() + _WARN_AFTER_S, False
         while should_wait() and not stop.is_set():
             self._drained.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_POLL_INTERVAL_S):
-                    await self._drained.wait()
+            await wait_for_event(self._drained, _POLL_INTERVAL_S)
             if not has_warned and should_wait() and asyncio.get_running_loop().time() >= warn_at_s:
                 has_warned = True
                 reason = self._broker.get_error() or "the broker is slow"

@@ -22,7 +22,6 @@ import structlog
 from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
 from warrener.broker.topology import (
     CLAIM_HEADER,
-    CONTROL_EXCHANGE,
     DEAD_LETTER_QUEUE,
     SUBMISSIONS_QUEUE,
     get_control_queue,
@@ -43,11 +42,10 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import BrokerMessageChanges, ChangeSet
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.db.rows.workers import WORKER_TABLE_SHARD
-from warrener.messages.base import encode
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.runtime.messaging import consume_forever, decode_deliveries
+from warrener.runtime.messaging import build_hint_message, consume_forever, decode_deliveries
 from warrener.runtime.metrics import Sample
 from warrener.runtime.readiness import notify_ready
 from warrener_services.scheduler.config import SchedulerConfig
@@ -254,7 +252,9 @@ class SchedulerService:
                 pools.get_pools = lambda: self._engine.state.fleet.pools
                 crash_point("scheduler.loaded")
                 unsent = await self._flush_outbox(leftover, publisher)
-                publisher.publish([_require_claim(message) for message in unsent], [self._build_heartbeat_request()])
+                # Ask all workers for a heartbeat, so that tasks can be dispatched at once.
+                request = build_hint_message("heartbeat-request", HeartbeatRequest(), new_token(self._config.rng))
+                publisher.publish([_require_claim(message) for message in unsent], [request])
                 log.info("scheduling", shards=len(self._leases.epochs), unsent=len(unsent))
                 notify_ready()
                 tick_loop = TickLoop(
@@ -349,17 +349,6 @@ class SchedulerService:
             return tx.messages.list_unsent(epochs, OUTBOX_BATCH_SIZE)
 
         return await self._store.transact(work)
-
-    def _build_heartbeat_request(self) -> Message:
-        return Message(
-            exchange=CONTROL_EXCHANGE,
-            routing_key="heartbeat-request",
-            kind=HeartbeatRequest.KIND,
-            body=encode(HeartbeatRequest()),
-            message_id=new_token(self._config.rng),
-            durable=False,
-            mandatory=False,
-        )
 
     # ── Background jobs ──────────────────────────────────────────────────────────────────────────────────────
 

@@ -262,16 +262,19 @@ class TickLoop:
             await self._ack(current.arrived, current.submissions)
             for other in later_rounds:
                 if other.task.exception() is not None:
-                    await self._handle(other.deliveries)
+                    if (another := await self._try_tick(other.deliveries)) is not None:
+                        await self._handle_failed(another, other.deliveries)
                     await self._ack(other.arrived, other.submissions)
 
-    async def _handle(self, deliveries: Sequence[BrokerDelivery]) -> None:
+    async def _try_tick(self, deliveries: Sequence[BrokerDelivery], *, poll: bool = True) -> Exception | None:
+        """Run a tick, and return its error, if any. An outage or the loss of a shard is raised instead."""
         try:
-            await self._tick(deliveries)
+            await self._tick(deliveries, poll=poll)
         except (UnavailableError, FencedError):
             raise
-        except Exception as error:  # noqa: BLE001 - logged or raised by _handle_failed
-            await self._handle_failed(error, deliveries)
+        except Exception as error:  # noqa: BLE001 - logged or raised by the caller
+            return error
+        return None
 
     async def _handle_failed(self, error: Exception, deliveries: Sequence[BrokerDelivery]) -> None:
         """Recover from a failed tick by quarantining each row that makes it fail, or by isolating the bad message."""
@@ -279,14 +282,9 @@ class TickLoop:
         retries = _MAX_ROUND_RETRIES if isinstance(error, StoreRejectedError) else 0
         while await self._quarantine_and_reload(error) or retries > 0:
             retries -= 1
-            try:
-                await self._tick(deliveries)
-            except (UnavailableError, FencedError):
-                raise
-            except Exception as another:  # noqa: BLE001 - logged in the next iteration or after the loop
-                error = another
-            else:
+            if (another := await self._try_tick(deliveries)) is None:
                 return
+            error = another
         log.error("tick failed, retrying its messages individually", messages=len(deliveries), exc_info=error)
         if not deliveries:
             raise StoreUnavailableError(f"a tick without any messages failed: {describe_error(error)}") from error
@@ -328,15 +326,11 @@ class TickLoop:
 
     async def _try_message(self, delivery: BrokerDelivery) -> str:
         """Handle a message in its own tick, and return the error message, or an empty string on success."""
-        try:
-            await self._tick([delivery], poll=False)
-        except (UnavailableError, FencedError):
-            raise
-        except Exception as error:  # noqa: BLE001 - the caller logs the returned message
-            if not self._engine.is_untouched:
-                await self._load()
-            return describe_error(error)
-        return ""
+        if (error := await self._try_tick([delivery], poll=False)) is None:
+            return ""
+        if not self._engine.is_untouched:
+            await self._load()
+        return describe_error(error)
 
 
 def _has_succeeded(task: asyncio.Task[None]) -> bool:

@@ -42,7 +42,7 @@ from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import ClaimBatch, ReportBatch
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, SubmissionResult, SubmitReply
-from warrener.runtime.messaging import build_inbox_message
+from warrener.runtime.messaging import build_hint_message, build_inbox_message
 from warrener_services.scheduler.config import SchedulerConfig
 
 log = structlog.get_logger(__name__)
@@ -177,13 +177,7 @@ class TickOutbox:
 
     def send_hint(self, topic: str, body: MessageBody) -> None:
         """Broadcast a best-effort message on a control topic. Losing the message must be harmless."""
-        raw = encode(body)
-        self.best_effort.append(
-            Message(
-                exchange=CONTROL_EXCHANGE, routing_key=topic, kind=body.KIND, body=raw,
-                message_id=new_token(self._config.rng), durable=False, mandatory=False,
-            )
-        )  # fmt: skip
+        self.best_effort.append(build_hint_message(topic, body, new_token(self._config.rng)))
 
     def send_to_inboxes(self, key: str, body: MessageBody, *, signed: bool = False) -> None:
         """Send a best-effort message to the workers whose inboxes have this routing key."""
