@@ -321,9 +321,7 @@ class _QueueDispatcher:
             self._skip_task(row)
             return None
         if (row.templated or row.site) and (check_next_spec(tick, row) or check_site_conflict(tick, row)):
-            tick.tasks.mark_dirty(row)
-            row.due_at = tick.now  # The timer handler fails the task in the next tick.
-            state.schedule_poll(tick.now)
+            tick.set_timer(row, tick.now)  # The timer handler fails the task in the next tick.
             self._skip_task(row)
             return None
         differs = row.kind == TaskKind.JOB and has_attempt_spec(tick, row)

@@ -190,9 +190,7 @@ def _schedule_requeue(tick: Tick, row: TaskRow) -> None:
     due_at = tick.now + RECLAIM_WINDOW
     tick.state.attempts.leases.pop(row.ref, None)
     if row.due_at is None or due_at < row.due_at:
-        tick.tasks.mark_dirty(row)
-        row.due_at = due_at
-        tick.state.schedule_poll(due_at)
+        tick.set_timer(row, due_at)
 
 
 def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) -> None:

@@ -135,7 +135,7 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         tick.transition(row, TaskTransition.UNDEFER)
         tick.transition(row, TaskTransition.UPSTREAM_FAIL, cause=AWAITED_RUN_FAILED, message=wakeup.message)
     else:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause(reason), message=wakeup.message)
+        tick.fail(row, FailureCause(reason), wakeup.message)
 
 
 @lru_cache(maxsize=1)  # The tasks of a shared wait get one object, which is then serialized only once.

@@ -276,15 +276,7 @@ def fail_attempt(
         first, line_end, rest = message.partition("\n")
         delay, message = None, f"{first}; {growth_problem}{line_end}{rest}"
     if delay is None or no_retry:
-        tick.transition(
-            row,
-            TaskTransition.FAIL,
-            cause=cause,
-            message=message,
-            exit_code=exit_code,
-            tries=row.tries + 1,
-            worker=worker,
-        )
+        tick.fail(row, cause, message, exit_code=exit_code, tries=row.tries + 1, worker=worker)
     else:
         tick.retry(row, delay, cause, message, exit_code, worker=worker)
 

@@ -350,10 +350,21 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     return True
 
 
-def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph | None:
-    """Return a run's task graph, or None if tasks are missing because it is being archived or expanded."""
+def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph:
+    """Load a run's graph in order to reopen some of its tasks.
+
+    Raises:
+        InvalidStateError: If the run is active and too large for one tick, or retention has deleted some of its tasks.
+    """
+    if run.state not in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS:
+        raise InvalidStateError(
+            f"the run has {run.tasks:,} tasks; in a run with more than {LARGE_RUN_TASKS:,}, "
+            "tasks can be rerun only after the run has finished"
+        )
     graph = load_run_graph(tick, run)
-    return None if len(graph.rows) < run.tasks else graph
+    if len(graph.rows) < run.tasks:
+        raise InvalidStateError("the run is being archived or deleted")
+    return graph
 
 
 def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -369,10 +380,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         run.blocked = None if run.concurrency is None else False  # The run has already passed admission for this rerun.
         tick.runs.transition(run, RunTransition.REPLAN)
         return True
-    _reject_large_active_run(run)
     graph = _load_complete_graph(tick, run)
-    if graph is None:
-        raise InvalidStateError("the run is being archived or deleted")
     named = _resolve_task_numbers(graph, detail.get("tasks", []))
     if detail.get(IRREPRODUCIBLE_FIELD):
         return _rerun_irreproducible(tick, run, graph)
@@ -548,10 +556,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if as_succeeded and row.policy.generates_tasks and has_tasks(detail.get("output")):
         raise InvalidStateError(f"only {row.name} itself can add tasks; omit `tasks` from the output, or rerun it")
     if row.state in FINAL_TASK_STATES:
-        _reject_large_active_run(run)
         graph = _load_complete_graph(tick, run)
-        if graph is None:
-            raise InvalidStateError("the run is being archived or deleted")
         reject_removed_items(tick, graph, [row.n])
         ended, (rerun, partial_maps) = graph.rows[row.n], add_parent_maps(graph, graph.collect_downstream({row.n}))
         reject_generators(tick, run, graph, rerun)
@@ -573,15 +578,6 @@ def _validate_switch_case(switch: TaskRow, output: Any) -> None:
     if output not in cases:
         raise InvalidStateError(
             f"{switch.name} is a switch, so its output must be one of its cases: {dump_json(cases[:20])}"
-        )
-
-
-def _reject_large_active_run(run: RunRow) -> None:
-    """Raise `InvalidStateError` if a run is unfinished and too large for its tasks to be reopened in one tick."""
-    if run.state not in FINAL_RUN_STATES and run.tasks > LARGE_RUN_TASKS:
-        raise InvalidStateError(
-            f"the run has {run.tasks:,} tasks; in a run with more than {LARGE_RUN_TASKS:,}, "
-            "tasks can be rerun only after the run has finished"
         )
 
 

@@ -50,8 +50,7 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
     if row.due_at is None or row.due_at > tick.now:
         return
     if row.run in tick.state.runs.paused and tick.runs.read_many({row.run})[row.run].state in FINAL_RUN_STATES:
-        tick.tasks.mark_dirty(row)
-        row.due_at = tick.now + _RECHECK_DELAY  # The run is being reopened in chunks.
+        tick.set_timer(row, tick.now + _RECHECK_DELAY)  # The run is being reopened in chunks.
         return
     match row.state:
         case TaskState.WAITING:
@@ -71,8 +70,7 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
         case TaskState.CANCELLING:
             _handle_due_cancelling(tick, row)
         case _:
-            tick.tasks.mark_dirty(row)
-            row.due_at = None
+            tick.set_timer(row, None)
 
 
 def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
@@ -84,17 +82,17 @@ def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
     elif approve is not None and approve.default == "approve":
         approve_task(tick, row)
     else:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TIMEOUT, message="nobody approved it in time")
+        tick.fail(row, FailureCause.TIMEOUT, "nobody approved it in time")
 
 
 def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
     if row.templated and not tick.cpu.allows(row):
         return  # The task stays due, so a later tick handles it.
     if row.templated and (fault := check_next_spec(tick, row)) is not None:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=fault)
+        tick.fail(row, FailureCause.TEMPLATE, fault)
         return
     if (fault := check_site_conflict(tick, row)) is not None:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.REJECTED, message=fault)
+        tick.fail(row, FailureCause.REJECTED, fault)
         return
     _enforce_start_timeout(tick, row)
     if row.state is TaskState.READY and is_builder(row):
@@ -236,7 +234,7 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
             requeue(tick, row)
             tick.attempts.runs_with_losses.add(row.run)
     elif row.policy.on_lost == "fail":
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.LOST, message=_format_lost_message(row))
+        tick.fail(row, FailureCause.LOST, _format_lost_message(row))
     elif row.state in MONITORED_STATES:
         tick.transition(
             row,
@@ -283,8 +281,7 @@ def _postpone_for_broker_outage(tick: Tick, row: TaskRow) -> bool:
         if row.state is not TaskState.DISPATCHED and worker is not None and worker.last_heartbeat_at >= reconnected_at:
             # The worker has reconnected, and its heartbeat would have extended the lease if it still held the attempt.
             return False
-    tick.tasks.mark_dirty(row)
-    row.due_at = tick.now + _RECHECK_DELAY
+    tick.set_timer(row, tick.now + _RECHECK_DELAY)
     return True
 
 

@@ -95,12 +95,7 @@ def fail_as_poison(tick: Tick, row: TaskRow, evidence: str = "") -> None:
     message = (
         f"workers crashed {len(crashes)} times while running this task ({names}); it will not be retried automatically"
     )
-    tick.transition(
-        row,
-        TaskTransition.FAIL,
-        cause=FailureCause.POISON,
-        message=f"{message}; when run in isolation, {evidence}" if evidence else message,
-    )
+    tick.fail(row, FailureCause.POISON, f"{message}; when run in isolation, {evidence}" if evidence else message)
 
 
 def record_silence(tick: Tick, ref: AttemptRef) -> None:

@@ -429,7 +429,7 @@ def _shares_slots(tick: Tick, run: RunRow) -> bool:
 
 def _is_awaited_by_task(tick: Tick, run: RunRow) -> bool:
     ref = run.parent_task
-    row = None if ref is None else tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
+    row = None if ref is None else tick.tasks.load([ref]).get(ref)
     return row is not None and has_active_child_run(row)
 
 

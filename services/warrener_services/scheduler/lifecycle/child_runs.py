@@ -54,8 +54,7 @@ def start_child_run(tick: Tick, row: TaskRow) -> None:
         # An operator has restarted the previous child run. It must finish first, or its `finally` tasks could interfere
         # with the new run.
         _request_cancel(tick, previous, PARENT_RERUN_REASON)
-        tick.tasks.mark_dirty(row)
-        row.due_at = tick.now + _RECHECK_DELAY
+        tick.set_timer(row, tick.now + _RECHECK_DELAY)
     elif not row.can_resume:
         _create_child_run(tick, row, previous)
     elif previous.state in _RETRYABLE_STATES and resumes and _has_same_work(tick, row, previous):
@@ -233,7 +232,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     """Finish the parent task of a finished child run, or retry that task if its retry policy allows."""
     ref = child.parent_task
     assert ref is not None
-    row = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
+    row = tick.tasks.load([ref]).get(ref)
     if row is None or row.child_run != child.id:
         return  # The task is no longer waiting for this child run.
     # Like any other task, it succeeds if its work was done before the cancellation took effect.
@@ -252,7 +251,7 @@ def finish_parent_task(tick: Tick, child: RunRow) -> None:
     message = f"its child run {child.id} {outcome}"
     delay = compute_retry_delay(row.policy.retries, row.tries + 1, cause, tick.config.rng)
     if delay is None:
-        tick.transition(row, TaskTransition.FAIL, cause=cause, message=message, tries=row.tries + 1)
+        tick.fail(row, cause, message, tries=row.tries + 1)
     else:
         tick.retry(row, delay, cause, message, None, worker=None)
 

@@ -76,11 +76,10 @@ def expire_driver(tick: Tick, driver: TaskRow) -> None:
         return
     if driver.run not in (overdue := tick.state.runs.overdue_drivers):
         overdue.add(driver.run)
-        tick.tasks.mark_dirty(driver)
-        driver.due_at = tick.now + _GRACE_PERIOD
+        tick.set_timer(driver, tick.now + _GRACE_PERIOD)
         return
     message = f"its program has not been heard from for {tick.config.get_lease(driver).total_seconds():g} s"
-    tick.transition(driver, TaskTransition.FAIL, cause=FailureCause.LOST, message=message)
+    tick.fail(driver, FailureCause.LOST, message)
     _halt_other_tasks(tick, driver, f"{driver.name} stopped responding", include_running=False)
 
 
@@ -96,8 +95,7 @@ def _get_active_driver(tick: Tick, run: RunRow) -> TaskRow:
 
 def _renew_lease(tick: Tick, driver: TaskRow) -> None:
     tick.state.runs.overdue_drivers.discard(driver.run)
-    tick.tasks.mark_dirty(driver)
-    driver.due_at = tick.now + tick.config.get_lease(driver)
+    tick.set_timer(driver, tick.now + tick.config.get_lease(driver))
 
 
 def _cancel_tasks(tick: Tick, run: RunRow, names: Collection[str]) -> None:
@@ -127,7 +125,7 @@ def _finish_run(tick: Tick, run: RunRow, driver: TaskRow, result: RunState, reas
         tick.transition(driver, TaskTransition.RESOLVE, output="null")
     else:
         message = reason or "its program reported a failure"
-        tick.transition(driver, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+        tick.fail(driver, FailureCause.ERROR, message)
     _halt_other_tasks(tick, driver, f"{driver.name} ended the run", include_running=True)
 
 

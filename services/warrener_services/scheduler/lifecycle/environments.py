@@ -91,11 +91,10 @@ def check_environment(tick: Tick, row: TaskRow) -> bool:
     elif latest.state in FINAL_TASK_STATES:
         message = (latest.has_failed and latest.message) or f"{latest.name}, its environment, is {latest.state}"
     if message is not None:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ENV, message=message)
+        tick.fail(row, FailureCause.ENV, message)
     else:
-        tick.tasks.mark_dirty(row)
-        row.due_at, row.message = tick.now + _RECHECK_DELAY, waiting
-        tick.state.schedule_poll(row.due_at)
+        tick.set_timer(row, tick.now + _RECHECK_DELAY)
+        row.message = waiting
     return False
 
 

@@ -267,5 +267,5 @@ def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
 def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
     """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
     ref = run.parent_task
-    row = None if ref is None else tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
+    row = None if ref is None else tick.tasks.load([ref]).get(ref)
     return NEVER if row is None else row.deadline_at

@@ -108,7 +108,7 @@ def _provide_layers(tick: Tick, row: TaskRow) -> list[Layer] | None:
         else:
             _postpone(tick, row, None)
     except TaskFailedError as error:
-        tick.transition(row, TaskTransition.FAIL, cause=error.cause, message=str(error))
+        tick.fail(row, error.cause, str(error))
     return None
 
 
@@ -137,9 +137,8 @@ def _add_waiter(tick: Tick, row: TaskRow, helper: TaskRow) -> None:
 
 
 def _postpone(tick: Tick, row: TaskRow, message: str | None) -> None:
-    tick.tasks.mark_dirty(row)
-    row.due_at, row.message = tick.now + _RECHECK_DELAY, message
-    tick.state.schedule_poll(row.due_at)
+    tick.set_timer(row, tick.now + _RECHECK_DELAY)
+    row.message = message
 
 
 def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
@@ -269,7 +268,7 @@ def _apply_merge(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> Non
             _record_missing(tick, row, helper, missing, "")
         elif helper.state is TaskState.SUCCEEDED or helper.state in COUNTS_AS_FAILED:
             message = f"the outputs of its upstream tasks cannot be listed: {helper.message or 'the worker has failed'}"
-            tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+            tick.fail(row, FailureCause.ERROR, message)
 
 
 # ── Missing content ─────────────────────────────────────────────────────────────────────────────────────────

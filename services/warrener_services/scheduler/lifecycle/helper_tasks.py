@@ -68,30 +68,9 @@ def add_helper(
     """Add a waiting stage task to the run, with `producer` as its parent."""
     run = tick.runs.get_for_update(producer.run)
     assert run is not None
-    helper = TaskRow(
-        run=run.id,
-        n=tick.get_last_task_number(run.id) + 1,
-        shard=producer.shard,
-        name=producer.name + suffix,
-        kind=TaskKind.STAGE,
-        scheduling_key=key,
-        workflow=producer.workflow,
-        spec=dump_json(dict(spec)),
-        templated=False,
-        policy=policy,
-        priority=producer.priority,
-        slots=1,
-        deadline_at=producer.deadline_at,
-        fanout=0,
-        state=TaskState.WAITING,
-        unmet_needs=0,
-        level=producer.level,
-        minus_path_s=producer.minus_path_s,
-        project=producer.project,
-        parent=producer.n,
-        owner=producer.owner,
-        flags=TaskFlag.HELPER,
-    )
+    n = tick.get_last_task_number(run.id) + 1
+    helper = build_child_row(producer, n, suffix, dump_json(dict(spec)), policy, key=key)
+    helper.flags = TaskFlag.HELPER
     tick.tasks.insert(helper)
     tick.tasks.new_helpers.setdefault(run.id, []).append(helper)
     run.tasks += 1
@@ -99,3 +78,32 @@ def add_helper(
         run.hidden_tasks = (run.hidden_tasks or 0) + 1
     run.unfinished += 1
     return helper
+
+
+def build_child_row(
+    parent: TaskRow, n: int, suffix: str, spec: str, policy: TaskPolicy, *, key: SchedulingKey
+) -> TaskRow:
+    """Build a waiting stage task that is named after `parent`, and is as urgent as it."""
+    return TaskRow(
+        run=parent.run,
+        n=n,
+        shard=parent.shard,
+        name=parent.name + suffix,
+        kind=TaskKind.STAGE,
+        scheduling_key=key,
+        workflow=parent.workflow,
+        spec=spec,
+        templated=False,
+        policy=policy,
+        priority=parent.priority,
+        slots=1,
+        deadline_at=parent.deadline_at,
+        fanout=0,
+        state=TaskState.WAITING,
+        unmet_needs=0,
+        level=parent.level,
+        minus_path_s=parent.minus_path_s,
+        project=parent.project,
+        parent=parent.n,
+        owner=parent.owner,
+    )

@@ -38,7 +38,7 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
         if row.state is TaskState.CANCELLING:
             return False
         message = "its database row is corrupt: its policy repeats it, but its task spec has no `repeat`"
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+        tick.fail(row, FailureCause.ERROR, message)
         return True
     repeat, iteration = unresolved_spec["repeat"], unresolved_spec["item"]["iteration"]
     is_last = iteration >= repeat["max"]
@@ -55,10 +55,10 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
     if row.state is TaskState.CANCELLING:
         tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
     elif problem is not None:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=problem)
+        tick.fail(row, FailureCause.TEMPLATE, problem)
     elif is_last:
         message = f"its `until` condition is still false after {repeat['max']:,} iterations: {repeat['until']}"
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message, output=None)
+        tick.fail(row, FailureCause.ERROR, message, output=None)
     else:
         _start_next_iteration(tick, row, repeat, iteration, json.loads(output))
     return True

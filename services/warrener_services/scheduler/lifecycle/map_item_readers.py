@@ -33,6 +33,7 @@ from warrener.workflows.planning.map_items import (
 )
 from warrener.workflows.planning.unresolved_spec import build_context
 from warrener.workflows.spec.globs import list_glob_variables
+from warrener_services.scheduler.lifecycle.helper_tasks import build_child_row
 from warrener_services.scheduler.state.maps import MapItemTemplate
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -67,29 +68,8 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         on_site_lost=item_policy.on_site_lost,
         is_confinable=item_policy.is_confinable or map_task.run in tick.state.runs.sites,
     )
-    row = TaskRow(
-        run=map_task.run,
-        n=n,
-        shard=map_task.shard,
-        name=f"{map_task.name}[]",
-        kind=TaskKind.STAGE,
-        scheduling_key=SchedulingKey(TaskQueue(TaskKind.STAGE.value)),
-        workflow=map_task.workflow,
-        spec=dump_json(request.to_payload()),
-        templated=False,
-        policy=policy,
-        priority=map_task.priority,
-        slots=1,
-        deadline_at=map_task.deadline_at,
-        fanout=0,
-        state=TaskState.WAITING,
-        unmet_needs=0,
-        level=map_task.level,
-        minus_path_s=map_task.minus_path_s,
-        project=map_task.project,
-        parent=map_task.n,
-        owner=map_task.owner,
-    )
+    key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
+    row = build_child_row(map_task, n, "[]", dump_json(request.to_payload()), policy, key=key)
     tick.tasks.insert(row)
     tick.make_ready(row, TaskTransition.NEEDS_MET)
 
@@ -104,7 +84,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
         after, items = _advance_request(before, output)
     except ValueError as error:
         source = format_name(before.source.pattern or before.source.files[0])
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=f"{source}: {error}")
+        tick.fail(row, FailureCause.ERROR, f"{source}: {error}")
         return
     tick.changes.maps.new_items.append(MapItemChunkRow(row.run, row.n, before.item_count, items))
     if after.is_complete:

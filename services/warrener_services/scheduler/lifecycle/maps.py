@@ -58,6 +58,7 @@ from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import start_child_run
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
+from warrener_services.scheduler.lifecycle.helper_tasks import build_child_row
 from warrener_services.scheduler.lifecycle.linked_items import load_linked_items
 from warrener_services.scheduler.lifecycle.map_item_readers import join_pages, start_reader
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
@@ -92,8 +93,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
     """
     run = tick.runs.get_for_update(row.run)
     if run is None or run.state == RunState.ACCEPTED or run.id in tick.runs.extended:
-        tick.tasks.mark_dirty(row)
-        row.due_at = tick.now + _EXPANSION_WAIT
+        tick.set_timer(row, tick.now + _EXPANSION_WAIT)
         return
     fields = unresolved_spec["for_each"]
     if tick.state.maps.get(row.ref) is not None:
@@ -362,11 +362,11 @@ def _advance_list(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, 
                 tick.maps.postponed.add(row.ref)
     except TemplateError as problem:
         message = f"task '{task.name}', for_each: {problem}"
-        tick.transition(task, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=message)
+        tick.fail(task, FailureCause.TEMPLATE, message)
     except TaskFailedError as error:
         if error.cause == FailureCause.ERROR:
             save_items(tick, run.id, row.reader.n, ())
-        tick.transition(task, TaskTransition.FAIL, cause=error.cause, message=str(error))
+        tick.fail(task, error.cause, str(error))
 
 
 def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> None:
@@ -467,30 +467,11 @@ def _start_linked_item(
 def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapItem) -> TaskRow:
     """Build the task row for a map's next item."""
     map_task = template.task
-    active_map.last_item = TaskRow(
-        run=map_task.run,
-        n=active_map.row.first + active_map.row.created,
-        shard=map_task.shard,
-        name=f"{map_task.name}[{item.key}]",
-        kind=map_task.kind,
-        scheduling_key=map_task.scheduling_key,
-        workflow=map_task.workflow,
-        spec=EMPTY_SPEC,
-        templated=False,
-        policy=template.policy,
-        priority=map_task.priority,
-        slots=map_task.slots,
-        deadline_at=map_task.deadline_at,
-        fanout=template.followers,
-        state=TaskState.WAITING,
-        unmet_needs=0,
-        level=map_task.level,
-        minus_path_s=map_task.minus_path_s,
-        project=map_task.project,
-        parent=map_task.n,
-        owner=map_task.owner,
-    )
-    return active_map.last_item
+    n = active_map.row.first + active_map.row.created
+    row = build_child_row(map_task, n, f"[{item.key}]", EMPTY_SPEC, template.policy, key=map_task.scheduling_key)
+    row.kind, row.slots, row.fanout = map_task.kind, map_task.slots, template.followers
+    active_map.last_item = row
+    return row
 
 
 def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | None:
@@ -562,7 +543,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             return
     except (TaskFailedError, TemplateError) as error:
         row.spec, row.templated = EMPTY_SPEC, False
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+        tick.fail(row, FailureCause.TEMPLATE, str(error))
         return
     if tick.runs.read_many({row.run})[row.run].continues is None:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
@@ -588,9 +569,7 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
     active_map.ended_by_items = True
     if not is_tolerated(row, active_map.policy):
         allowed = f"; `tolerate` allows {active_map.policy.tolerate}" if active_map.policy.tolerate else ""
-        tick.transition(
-            task, TaskTransition.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}"
-        )
+        tick.fail(task, None, f"{row.failed:,} of its {row.size:,} items failed{allowed}")
     elif (followed := _find_failed_linked_map(tick, row.run, template)) is not None:
         tick.transition(task, TaskTransition.UNDEFER, cause=None)
         _fail_upstream(tick, task, followed)

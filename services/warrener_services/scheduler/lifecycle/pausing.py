@@ -72,9 +72,7 @@ def release_task(tick: Tick, row: TaskRow) -> None:
     if not _is_held(row) or tick.fail_if_corrupt(row):
         return
     if row.kind == TaskKind.WORKFLOW:
-        tick.tasks.mark_dirty(row)
-        row.due_at = tick.now
-        tick.state.schedule_poll(tick.now)
+        tick.set_timer(row, tick.now)
     else:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
 

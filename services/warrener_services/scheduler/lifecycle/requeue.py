@@ -34,12 +34,7 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
     """
     count = row.requeues + counts
     if (message := _get_give_up_message(tick, row, count, reason)) is not None:
-        tick.transition(
-            row,
-            TaskTransition.FAIL,
-            cause=FailureCause.LOST,
-            message=f"{message}; it will not be retried automatically",
-        )
+        tick.fail(row, FailureCause.LOST, f"{message}; it will not be retried automatically")
         return
     tick.tasks.mark_dirty(row)
     tick.record_attempt(

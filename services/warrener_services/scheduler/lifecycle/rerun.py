@@ -58,7 +58,7 @@ from warrener_services.scheduler.lifecycle.upstream_files import reads_upstream_
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
-from warrener_services.scheduler.tick.tick import Tick
+from warrener_services.scheduler.tick.tick import ATTEMPT_FIELDS, Tick
 
 _TASK_REFERENCE_PATTERN = re.compile(r"\btasks\s*[.\[]")
 _NO_OVERRIDES: Mapping[int, Callable[[], None]] = {}
@@ -592,30 +592,8 @@ _END_TRANSITIONS = {
     TaskState.CANCELLED: TaskTransition.CONFIRM_CANCEL,
     TaskState.EXPIRED: TaskTransition.EXPIRE,
 }
-_INITIAL_FIELDS = dict.fromkeys(
-    (
-        "cause",
-        "message",
-        "exit_code",
-        "partial_output_dir",
-        "partial_output_host",
-        "job_id",
-        "node",
-        "in_pilot",
-        "auto_memory_bytes",
-        "output",
-        "files",
-        "worker",
-        "instance_id",
-        "dispatched_at",
-        "started_at",
-        "finished_at",
-        "ready_at",
-        "due_at",
-        "join_verdicts",
-        "excused",
-    )
-) | {"tries": 0, "requeues": 0}
+_RESULT_FIELDS = ("auto_memory_bytes", "output", "files", "finished_at", "join_verdicts", "excused")
+_INITIAL_FIELDS = dict.fromkeys((*ATTEMPT_FIELDS, *_RESULT_FIELDS, "ready_at", "due_at")) | {"tries": 0, "requeues": 0}
 
 
 def _restore_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> None:

@@ -13,7 +13,7 @@ from warrener.cache.cache_keys import CacheKey
 from warrener.cache.result_cache import ResultUse, find_stale_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import DeferredWaitType, TaskTransition
+from warrener.core.task_states import DeferredWaitType
 from warrener.core.timezones import SECOND
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import compute_short_digest, format_task_key
@@ -70,7 +70,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     try:
         body, key, entry = tick.tasks.lookups.get((row.ref, row.spec)) or _look_up(tick, row, unresolved_spec)
     except TaskFailedError as error:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+        tick.fail(row, FailureCause.TEMPLATE, str(error))
         return False
     if key is None:
         request_input_digests(tick, row, body, is_fast=cache["inputs"] == "fast")

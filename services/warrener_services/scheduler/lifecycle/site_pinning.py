@@ -21,7 +21,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import SITE_BOUND_KINDS
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState, TaskTransition
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -88,7 +88,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
     failing = [row for row in blocked if row.policy.on_site_lost == "fail"]
     for row in failing:
         message = f"site {run.site}, which has the run's files, is unavailable; start a worker there before retrying"
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.LOST, message=message)
+        tick.fail(row, FailureCause.LOST, message)
     if failing:
         tick.state.fleet.site_monitor.failing.add(run.id)
     return bool(failing)

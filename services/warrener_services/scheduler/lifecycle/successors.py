@@ -258,7 +258,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
     """Apply the result of one dependency to a task, and start, skip or fail the task if that decides its join."""
     if condition == CORRUPT_CONDITION:
         message = f"the database row of its dependency on {need.name} is corrupt"
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+        tick.fail(row, FailureCause.ERROR, message)
         return
     if condition == ON_EACH and has_map_items(tick, need):
         # The edge is satisfied once the map has items, whatever the map's result is.
@@ -353,9 +353,7 @@ def start_task(tick: Tick, row: TaskRow) -> None:
     if not row.templated and row.kind != TaskKind.WORKFLOW:
         _evaluate_and_start(tick, row)
     elif tick.cost.is_over_budget or not tick.cpu.allows(row):
-        tick.tasks.mark_dirty(row)
-        row.due_at = tick.now
-        tick.state.schedule_poll(tick.now)
+        tick.set_timer(row, tick.now)
     else:
         with tick.cpu.step(row):
             _evaluate_and_start(tick, row)
@@ -369,7 +367,7 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
             if not (check_environment(tick, row) if row.tries else _resolve_spec(tick, row)):
                 return
         except TaskFailedError as error:
-            tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+            tick.fail(row, FailureCause.TEMPLATE, str(error))
             return
     if (
         check_earlier_result(tick, row)
@@ -459,14 +457,13 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
         return
     if row.run in tick.state.runs.paused or tick.throttles.get_capacity(row) < 1:
-        tick.tasks.mark_dirty(row)
-        row.due_at = None
+        tick.set_timer(row, None)
         tick.throttles.held[row.run].append(row)
         return
     try:
         start_child_run(tick, row)
     except TaskFailedError as error:
-        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
+        tick.fail(row, FailureCause.TEMPLATE, str(error))
 
 
 def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:

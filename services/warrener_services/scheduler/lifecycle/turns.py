@@ -131,7 +131,7 @@ def _finish(tick: Tick, run: RunRow, driver: TaskRow, end: FunctionEnd, report: 
 
 
 def _fail(tick: Tick, driver: TaskRow, message: str) -> None:
-    tick.transition(driver, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+    tick.fail(driver, FailureCause.ERROR, message)
 
 
 def interrupt_driver(tick: Tick, driver: TaskRow, reason: str | None) -> bool:

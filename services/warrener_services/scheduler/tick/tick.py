@@ -66,7 +66,7 @@ MAX_PLANNING_COST = 500_000_000
 """A tick also postpones further work when its planning cost reaches this value, which is about half a second."""
 BUILD_REVIEW_DELAY = timedelta(seconds=1)
 """How long a generated env task is ready before the jobs that wait for it are checked."""
-_ATTEMPT_FIELDS = dict.fromkeys(
+ATTEMPT_FIELDS = dict.fromkeys(
     (
         "worker",
         "instance_id",
@@ -195,8 +195,7 @@ class Tick:
     def make_ready(self, row: TaskRow, transition: TaskTransition) -> None:
         """Make a task ready after its dependencies are met, its retry delay has passed, or it was requeued."""
         if transition is TaskTransition.NEEDS_MET and self.throttles.get_capacity(row) < 1:
-            self.tasks.mark_dirty(row)
-            row.due_at = None  # The task is held until another task of the run finishes.
+            self.set_timer(row, None)  # The task is held until another task of the run finishes.
             self.throttles.held[row.run].append(row)
             return
         # A task is requeued either immediately or after a backoff.
@@ -250,15 +249,23 @@ class Tick:
         self.tasks.mark_key_changed(row)
         self.state.track(row)
 
+    def set_timer(self, row: TaskRow, due_at: datetime | None) -> None:
+        """Have the timer handler look at a task again at `due_at`. None stops the task's timer."""
+        self.tasks.mark_dirty(row)
+        row.due_at = due_at
+        self.state.schedule_poll(due_at)
+
+    def fail(self, row: TaskRow, cause: str | None, message: str | None, **fields: Any) -> None:
+        """Fail a task without a retry, and set further fields of its row."""
+        self.transition(row, TaskTransition.FAIL, cause=cause, message=message, **fields)
+
     def fail_if_corrupt(self, row: TaskRow) -> bool:
         """Fail a task if its row is corrupt, and return whether it was."""
         fault = find_row_fault(row)
         if fault is None:
             return False
         was_active = is_active(row)
-        self.transition(
-            row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=f"its database row is corrupt: {fault}"
-        )
+        self.fail(row, FailureCause.ERROR, f"its database row is corrupt: {fault}")
         if was_active:  # The corrupt row may no longer show which groups it was counted in, so recount all of them.
             self.throttles.recount(row.run)
         return True
@@ -277,7 +284,7 @@ class Tick:
 
     def schedule_attempt(self, row: TaskRow, transition: TaskTransition, due_at: datetime, **fields: Any) -> None:
         """End a task's current attempt, which the caller has recorded, and make the task wait for its next one."""
-        self.transition(row, transition, due_at=due_at, **(_ATTEMPT_FIELDS | fields))
+        self.transition(row, transition, due_at=due_at, **(ATTEMPT_FIELDS | fields))
 
     def update_wait_state(self, row: TaskRow, **fields: Any) -> None:
         """Replace fields of a task's `TaskWaitState`."""
