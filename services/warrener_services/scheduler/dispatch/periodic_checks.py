@@ -167,7 +167,7 @@ def _format_alert_subject(task_queue: str, site: str, need: ResourceVector, requ
 
 
 def _iter_empty_nodes(workers: Iterable[WorkerRecord]) -> Iterator[PlacementNode]:
-    return (build_empty_node(worker, worker.total_slots) for worker in workers)
+    return (build_empty_node(worker, worker.row.slots) for worker in workers)
 
 
 def _alert_unmatched(tick: Tick) -> None:

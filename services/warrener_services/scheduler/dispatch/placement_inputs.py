@@ -188,7 +188,7 @@ def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[P
 def build_empty_node(worker: WorkerRecord, slots: int) -> PlacementNode:
     """Return a placement node for a worker with the given number of slots, as if it had no tasks."""
     capacity = ResourceVector(
-        slots, *get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker)[1:]
+        slots, *get_worker_resources(worker.row.attributes, is_remote=worker.row.detached_jobs)[1:]
     )
     return PlacementNode(
         worker.name,
@@ -198,8 +198,8 @@ def build_empty_node(worker: WorkerRecord, slots: int) -> PlacementNode:
         worker.attributes,
         0,
         worker.dedicated,
-        worker.cached,
-        worker.speed,
+        worker.row.cached,
+        worker.row.speed,
     )
 
 

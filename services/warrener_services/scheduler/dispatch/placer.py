@@ -377,18 +377,18 @@ class TaskPlacer:
     @cached_property
     def _cached(self) -> dict[str, int]:
         by_location = (
-            {worker.location: worker.cached for worker in self._workers} if len(self._budget.locations) > 1 else {}
+            {worker.location: worker.row.cached for worker in self._workers} if len(self._budget.locations) > 1 else {}
         )
         return {key: cost for cached in by_location.values() for key, cost in cached.items()}
 
     @cached_property
     def _has_speeds(self) -> bool:
-        return any(worker.speed != 1 for worker in self._workers)
+        return any(worker.row.speed != 1 for worker in self._workers)
 
     @cached_property
     def _is_uneven(self) -> bool:
         loads, speeds = zip(
-            *{worker.host: (worker.load, worker.speed) for worker in self._workers}.values(), strict=True
+            *{worker.host: (worker.load, worker.row.speed) for worker in self._workers}.values(), strict=True
         )
         return bool(
             min(max(loads), 1) - min(loads) >= _MIN_LOAD_SPREAD or max(speeds) >= _MIN_SPEED_RATIO * min(speeds)

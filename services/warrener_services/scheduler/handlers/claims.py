@@ -61,7 +61,7 @@ def _may_have_changed(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> 
         row is not None
         and (
             not _serves_task(worker, row, message)
-            or (uses_run_directory(row) and worker.directory_id)
+            or (uses_run_directory(row) and worker.row.site_dir_id)
             or row.policy.requires
         )
         for row in rows
@@ -75,7 +75,7 @@ def _serves_task(worker: WorkerRecord, row: TaskRow, message: ClaimBatch) -> boo
 def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> None:
     replies = tick.outbox.get_replies(message.worker, message.instance_id)
     location = build_stable_location(
-        message.site, worker.directory_id if worker.instance_id == message.instance_id else ""
+        message.site, worker.row.site_dir_id if worker.instance_id == message.instance_id else ""
     )
     for claim in message.claims:
         refusal = _check_claim(tick, worker, message, claim)
@@ -199,7 +199,7 @@ def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) 
         row.ref, None
     )  # Drop the extension that the dispatch got when the state was reloaded.
     tick.state.fleet.mark_responsive(message.worker)
-    outlives = worker.jobs_outlive_worker and not row.is_file_request
+    outlives = worker.row.detached_jobs and not row.is_file_request
     if outlives or row.flags:
         tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(

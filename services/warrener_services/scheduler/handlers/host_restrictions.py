@@ -101,7 +101,7 @@ def _recall_dispatches(tick: Tick, workers: set[str]) -> None:
 
 def _send_slot_limits(tick: Tick) -> None:
     restrictions = tick.state.fleet.restrictions
-    out_of_sync = {worker.name: worker for worker in tick.state.fleet if worker.limit.slots != worker.applied_limit}
+    out_of_sync = {worker.name: worker for worker in tick.state.fleet if worker.limit.slots != worker.row.slot_limit}
     restrictions.sent_limits = {name: sent for name, sent in restrictions.sent_limits.items() if name in out_of_sync}
     for name, worker in out_of_sync.items():
         wanted, (slots, at) = worker.limit, restrictions.sent_limits.get(name, (-1, tick.now))

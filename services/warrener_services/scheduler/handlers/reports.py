@@ -369,11 +369,11 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
     """
     task = qualify_workflow(row.project, row.workflow), row.history_name
     worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S and not row.is_file_request else None
-    if worker is not None and not worker.jobs_outlive_worker:
+    if worker is not None and not worker.row.detached_jobs:
         state.fleet.get_observations(worker.pool).speeds.record(
             row.kind, worker.host, task, seconds, get_expected_s(state.history, row)
         )
-        seconds *= worker.speed
+        seconds *= worker.row.speed
     if row.policy.expected_duration_s is None:
         state.history.record(*task, seconds)
 

@@ -169,7 +169,7 @@ def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
     """Return whether a dispatch has timed out while no worker of its task queue has enough free slots for it."""
     if row.dispatched_at is None or tick.now - row.dispatched_at < tick.config.dispatch_timeout:
         return False
-    return all(worker.free < row.slots for worker in tick.state.fleet.list_available(row.pool_queue, tick.now))
+    return all(worker.row.free < row.slots for worker in tick.state.fleet.list_available(row.pool_queue, tick.now))
 
 
 def recall_overbooked(tick: Tick) -> None:

@@ -241,7 +241,7 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
         return
     tick.state.fleet.alerted_lost.add(name)
     where = f" on {host}" if host else ""
-    jobs_survive = worker is not None and worker.jobs_outlive_worker
+    jobs_survive = worker is not None and worker.row.detached_jobs
     lost_connection = "the broker, or from its jobs" if jobs_survive else "the broker"
     consequence = (
         "its jobs continue on their target" if jobs_survive else "its tasks will be requeued when their leases expire"

@@ -241,7 +241,7 @@ def record_suggestion(tick: Tick, row: TaskRow, usage: ResourceUsage) -> None:
 def _get_largest_worker_bytes(tick: Tick, row: TaskRow) -> int:
     """Return the most memory that a worker for a task's queue offers. It is unlimited if that is not known."""
     sizes = (
-        get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker).memory_mib
+        get_worker_resources(worker.row.attributes, is_remote=worker.row.detached_jobs).memory_mib
         for worker in tick.state.fleet.list_known_for(row.project, row.task_queue)
     )
     return max(sizes, default=0) * MIB or MAX_MEMORY_BYTES

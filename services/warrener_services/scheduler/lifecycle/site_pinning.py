@@ -161,7 +161,7 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: SiteLocation) -> bool
         for worker in fleet
         if fleet.is_at(worker, location)
         and fleet.pools.serves(worker.pool, row.project)
-        and worker.kind in SITE_BOUND_KINDS
+        and worker.row.kind in SITE_BOUND_KINDS
     )
     return row.policy.on_site_lost != "wait" and not any(fleet.is_alive(worker.name, now) for worker in site_workers)
 
@@ -218,7 +218,7 @@ def _list_serving_locations(tick: Tick, project: str, task_queues: Collection[Ta
             for worker in fleet.list_available_for(project, task_queue, tick.now)
             if fleet.is_alive(worker.name, tick.now)
         )
-        served.update({build_stable_location(worker.site, worker.directory_id) for worker in eligible})
+        served.update({build_stable_location(worker.site, worker.row.site_dir_id) for worker in eligible})
     return sorted(location for location, count in served.items() if count == len(task_queues))
 
 

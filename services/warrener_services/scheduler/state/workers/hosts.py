@@ -82,7 +82,7 @@ class HostRestrictions:
         quarantine = self.quarantines.get(worker.host)
         if quarantine is None:
             return NO_SLOT_LIMIT
-        slots = get_allowed_slots(quarantine, worker.total_slots, now, is_only_host=is_only_host(worker))
+        slots = get_allowed_slots(quarantine, worker.row.slots, now, is_only_host=is_only_host(worker))
         return (
             NO_SLOT_LIMIT
             if slots is None

@@ -18,11 +18,10 @@ from datetime import datetime, timedelta
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.site_location import SiteLocation
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.dispatches import WorkerSlotLimit
-from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
+from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat
 from warrener.scheduling.placement.costs import AttributeValue
 
 NO_SLOT_LIMIT = WorkerSlotLimit()
@@ -36,30 +35,19 @@ class WorkerRecord:
     instance_id: InstanceId
     seq: int
     """The sequence number of the latest heartbeat."""
-    kind: TaskKind
     task_queues: tuple[TaskQueue, ...]
     location: SiteLocation
     """The current location, which changes when the site gets a different oldest directory."""
     host: str
-    member: str | None
     slots: int
     """The number of usable slots, after subtracting those withheld because of load and applying the slot limit."""
-    state: str
     last_heartbeat_at: datetime
-    total_slots: int
-    withheld: int
-    applied_limit: int | None
-    """The slot limit that the worker is applying. `limit` is the one that it should apply."""
     row: WorkerRow
     """The heartbeat in the form in which the `workers` table stores it."""
     pool: str = DEFAULT_POOL
     limit: WorkerSlotLimit = NO_SLOT_LIMIT
-    free: int = 0
-    """The number of slots that the worker reported as free, across all task queues and schedulers."""
+    """The slot limit that the worker should apply. `row.slot_limit` is the one that it is applying."""
     isolates: bool = False
-    jobs_outlive_worker: bool = False
-    directory_id: str = ""
-    """The ID of the site directory that the worker uses."""
     previous_heartbeat_at: datetime | None = None
     """The time of the previous instance's last heartbeat, or None if this scheduler has seen no other instance."""
 
@@ -67,9 +55,7 @@ class WorkerRecord:
     digest: str = ""
     attributes: Mapping[str, AttributeValue] = field(default_factory=dict)
     """All attributes that task requirements can refer to."""
-    cached: Mapping[str, int] = field(default_factory=dict)
     load: float = 0.0
-    speed: float = 1.0
 
     @property
     def site(self) -> str:
@@ -82,14 +68,9 @@ class WorkerRecord:
         return [get_pool_queue(self.pool, task_queue) for task_queue in self.task_queues]
 
     @property
-    def reported_attributes(self) -> HostAttributes | None:
-        """The host attributes that the worker reported for the current `digest`."""
-        return self.row.attributes
-
-    @property
     def has_attributes(self) -> bool:
         """Whether the worker's attributes are known, or it has none."""
-        return self.reported_attributes is not None or not self.digest
+        return self.row.attributes is not None or not self.digest
 
     def get_last_heartbeat(self, instance_id: str) -> datetime:
         """Return the time of an instance's last heartbeat, or the earliest likely time if the instance is unknown."""

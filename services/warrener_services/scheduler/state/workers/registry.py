@@ -36,7 +36,7 @@ WORKER_EXPIRY = timedelta(minutes=10)
 
 _REQUEST_INTERVAL, _REQUEST_BATCH_SIZE = timedelta(seconds=5), 500
 _get_capabilities = attrgetter(
-    "instance_id", "site", "state", "total_slots", "withheld", "has_attributes", "digest", "speed"
+    "instance_id", "site", "row.state", "row.slots", "row.withheld", "has_attributes", "digest", "row.speed"
 )
 _MAX_LOST_ALERTS = 1_000
 _OPEN_HOSTS_TTL = timedelta(seconds=1)
@@ -219,7 +219,7 @@ class WorkerRegistry:
         worker = self._build_record(heartbeat, known, now)
         self._put(worker, known)
         self._apply_restriction(worker, now)
-        if worker.limit.slots != worker.applied_limit:
+        if worker.limit.slots != worker.row.slot_limit:
             self.restrictions.is_stale = True
         return True
 
@@ -229,33 +229,22 @@ class WorkerRegistry:
             name=row.name,
             instance_id=row.instance_id,
             seq=heartbeat.seq,
-            kind=row.kind,
             task_queues=row.task_queues,
             location=self.get_observations(row.pool).site_directories.get_location(row.site, heartbeat.site_dir_id),
             host=row.host,
-            member=row.member,
             slots=0,
-            state=row.state,
             last_heartbeat_at=now,
-            total_slots=row.slots,
-            withheld=row.withheld,
-            applied_limit=row.slot_limit,
             row=row,
             pool=row.pool,
-            free=row.free,
             isolates=heartbeat.supports_isolation,
-            jobs_outlive_worker=row.detached_jobs,
-            directory_id=heartbeat.site_dir_id,
             dedicated=frozenset(row.dedicated),
             digest=heartbeat.digest,
             attributes=get_worker_attributes(row),
-            cached=row.cached,
             load=0.0 if row.detached_jobs else row.load,
-            speed=row.speed,
         )
 
     def _build_row(self, heartbeat: Heartbeat, known: WorkerRecord | None, now: datetime) -> WorkerRow:
-        attributes = known.reported_attributes if known is not None and known.digest == heartbeat.digest else None
+        attributes = known.row.attributes if known is not None and known.digest == heartbeat.digest else None
         speeds = self.get_observations(get_worker_pool(heartbeat.worker)).speeds
         speed = 1.0 if heartbeat.detached_jobs else speeds.get_speed(heartbeat.task_kind, get_qualified_host(heartbeat))
         return WorkerRow.from_heartbeat(heartbeat, now, attributes, speed)
@@ -270,7 +259,7 @@ class WorkerRegistry:
     def _update_locations(self, pool: PoolObservations, site: str) -> None:
         for name in pool.workers:
             if (worker := self._workers[name]).site == site:
-                worker.location = pool.site_directories.get_location(site, worker.directory_id)
+                worker.location = pool.site_directories.get_location(site, worker.row.site_dir_id)
 
     def _has_capacity(self, pool: PoolObservations, now: datetime) -> bool:
         """Return whether another worker can be registered, removing silent workers if its pool is full."""
@@ -332,8 +321,8 @@ class WorkerRegistry:
 
     def _apply_restriction(self, worker: WorkerRecord, now: datetime) -> None:
         worker.limit = self.restrictions.get_slot_limit(worker, now, lambda other: self._is_only_host(other, now))
-        maximum = worker.total_slots if worker.limit.slots is None else min(worker.total_slots, worker.limit.slots)
-        worker.slots = max(0, min(maximum, worker.total_slots - worker.withheld)) if worker.state == "up" else 0
+        maximum = worker.row.slots if worker.limit.slots is None else min(worker.row.slots, worker.limit.slots)
+        worker.slots = max(0, min(maximum, worker.row.slots - worker.row.withheld)) if worker.row.state == "up" else 0
 
     def _is_only_host(self, worker: WorkerRecord, now: datetime) -> bool:
         """Return whether no other host can run this worker's tasks."""
@@ -346,7 +335,7 @@ class WorkerRegistry:
         found: dict[PoolQueue, set[str]] = defaultdict(set)
         for worker in self:
             quarantine = self.restrictions.quarantines.get(worker.host)
-            is_up = worker.state == "up" and now - worker.last_heartbeat_at < HEARTBEAT_TTL
+            is_up = worker.row.state == "up" and now - worker.last_heartbeat_at < HEARTBEAT_TTL
             is_open = quarantine is None or not quarantine.is_quarantined(now)
             if is_up and is_open and self.restrictions.find_drain(worker) is None:
                 for queue in worker.pool_queues:
@@ -365,7 +354,7 @@ class WorkerRegistry:
         excess = 0
         for worker in self._iter_queue_workers(queue):
             fillable = worker.slots if self._is_available(worker, now) else 0
-            excess += max(0, min(used.get(worker.name, 0), worker.total_slots) - fillable)
+            excess += max(0, min(used.get(worker.name, 0), worker.row.slots) - fillable)
         return excess
 
     def record_members(self, message: MembershipUpdate, now: datetime) -> bool:
@@ -383,7 +372,7 @@ class WorkerRegistry:
         if returned := {name: (at, now) for name, at in before.items() if name not in self._failed_at}:
             self._returned |= returned
             self._requested_at |= {
-                other.name: None for other in self if other.member in returned and self.is_returning(other, now)
+                other.name: None for other in self if other.row.member in returned and self.is_returning(other, now)
             }
         for known in (self._failed_at, self._returned):
             while len(known) > self.max_workers:
@@ -395,7 +384,7 @@ class WorkerRegistry:
 
         Such a worker needs time to reconnect. Its attempts are still unreachable, so its free slots are unknown.
         """
-        times = self._returned.get(worker.member or "") if self._returned else None
+        times = self._returned.get(worker.row.member or "") if self._returned else None
         return times is not None and worker.last_heartbeat_at <= times[0] and now - times[1] < HEARTBEAT_TTL
 
     def list_lost(self) -> set[str]:
@@ -409,14 +398,10 @@ class WorkerRegistry:
         """Return the workers that can accept dispatches from a task queue now."""
         return [worker for worker in self._iter_queue_workers(queue) if self._is_available(worker, now)]
 
-    def list_known(self, queue: PoolQueue) -> list[WorkerRecord]:
-        """Return all workers of a task queue, including those that are unavailable or drained."""
-        return list(self._iter_queue_workers(queue))
-
     def list_known_for(self, project: str, task_queue: TaskQueue) -> list[WorkerRecord]:
         """Return all workers of a task queue in the pools that serve a project."""
         pools = self.pools.list_serving(project)
-        return [worker for pool in pools for worker in self.list_known(get_pool_queue(pool, task_queue))]
+        return [worker for pool in pools for worker in self._iter_queue_workers(get_pool_queue(pool, task_queue))]
 
     def list_available_for(self, project: str, task_queue: TaskQueue, now: datetime) -> list[WorkerRecord]:
         """Return the workers that can accept a project's dispatches from a task queue now."""
@@ -478,7 +463,7 @@ class WorkerRegistry:
         return is_present and worker.slots > 0
 
     def _is_lost(self, worker: WorkerRecord) -> bool:
-        failed_at = self._failed_at.get(worker.member or "")
+        failed_at = self._failed_at.get(worker.row.member or "")
         return failed_at is not None and worker.last_heartbeat_at <= failed_at
 
 
@@ -510,7 +495,7 @@ class LostSiteMonitor:
         workers = sorted(
             (worker.last_heartbeat_at, worker.pool, worker.location)
             for worker in fleet
-            if worker.kind in SITE_BOUND_KINDS
+            if worker.row.kind in SITE_BOUND_KINDS
         )
         latest = {(pool, location): at for at, pool, location in workers}
         known = self._last_heartbeat_at = {site: self._last_heartbeat_at.get(site, now) for site in set(sites)}
