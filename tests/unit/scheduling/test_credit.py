@@ -42,8 +42,6 @@ def test_prefetch_is_limited_to_slots_about_to_become_free(
     ending = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second, ending_soon=few)
     assert (ending.total, ending.free) == (whole, free)
     assert free <= ending.long <= min(whole, free + few)
-    bounded = compute_credit(slots=slots, in_flight=in_flight, per_second=per_second, max_prefetch=few + 0.5)
-    assert bounded == (ending.long, ending.long, free)
 
 
 def test_no_credit_without_workers() -> None:

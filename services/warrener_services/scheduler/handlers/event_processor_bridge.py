@@ -128,6 +128,7 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         row.cache_miss = lead["reason"]
         _resume_after_wait(tick, row, replace(state, ticket=None, leader_ticket=wakeup.ticket))
         if lead["has_followed"]:
+            # Otherwise each handover would send the task to the back of the queue.
             restore_queue_time(tick, row, state.first_lookup_at, state.first_lookup_at)
     elif reason is TaskWakeReason.MET:
         _resume_after_wait(tick, row, _build_met_state(str(state.text), wakeup.value))

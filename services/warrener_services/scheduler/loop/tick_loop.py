@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -21,6 +20,7 @@ import structlog
 
 from warrener.broker.base import BrokerDelivery
 from warrener.core.clock import Clock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import (
     DependentWriteError,
     FencedError,
@@ -119,10 +119,9 @@ class TickLoop:
         """
         try:
             while self._in_progress or not stop.is_set():
-                with suppress(TimeoutError):
-                    # The wakeup event is also set when a round finishes.
-                    async with asyncio.timeout(_ROUND_TIMEOUT_S if self._in_progress else self._get_time_to_poll_s()):
-                        await self._wakeup.wait()
+                # The wakeup event is also set when a round finishes.
+                timeout_s = _ROUND_TIMEOUT_S if self._in_progress else self._get_time_to_poll_s()
+                await wait_for_event(self._wakeup, timeout_s)
                 self._wakeup.clear()
                 self._check_round_timeout()
                 while self._in_progress and self._in_progress[0].task.done():
@@ -262,8 +261,7 @@ class TickLoop:
             await self._ack(current.arrived, current.submissions)
             for other in later_rounds:
                 if other.task.exception() is not None:
-                    if (another := await self._try_tick(other.deliveries)) is not None:
-                        await self._handle_failed(another, other.deliveries)
+                    await self._handle(other.deliveries)
                     await self._ack(other.arrived, other.submissions)
 
     async def _try_tick(self, deliveries: Sequence[BrokerDelivery], *, poll: bool = True) -> Exception | None:
@@ -275,6 +273,10 @@ class TickLoop:
         except Exception as error:  # noqa: BLE001 - logged or raised by the caller
             return error
         return None
+
+    async def _handle(self, deliveries: Sequence[BrokerDelivery]) -> None:
+        if (error := await self._try_tick(deliveries)) is not None:
+            await self._handle_failed(error, deliveries)
 
     async def _handle_failed(self, error: Exception, deliveries: Sequence[BrokerDelivery]) -> None:
         """Recover from a failed tick by quarantining each row that makes it fail, or by isolating the bad message."""

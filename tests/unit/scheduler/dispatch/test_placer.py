@@ -210,7 +210,7 @@ def test_worker_speed_is_measured_and_can_be_required(cluster: ClusterHarness) -
     cluster.slowness["gpu"] = 3
     cluster.submit({"each": sleep_job(2, for_each=[*range(100)])})
     cluster.run_for(50)
-    speeds = {item.name: item.speed for item in cluster.first_scheduler.engine.state.fleet}
+    speeds = {item.name: item.row.speed for item in cluster.first_scheduler.engine.state.fleet}
     assert speeds["cpu"] / speeds["gpu"] == pytest.approx(3, rel=0.2)
     plain, slow = (
         cluster.submit(sleep_jobs(2, 2, expected_duration=2)),
