@@ -560,26 +560,26 @@ def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> Non
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:
     """Finish a map whose items have all finished."""
     row = active_map.row
-    task = tick.tasks.get_current(
-        tick.tx.tasks.load([row.ref])[row.ref]
-    )  # The row in `template.task` may be out of date.
+    task = tick.tasks.load([row.ref])[row.ref]  # The row in `template.task` may be out of date.
     if active_map.is_cancelling:
         tick.transition(task, TaskTransition.CANCEL)
         return
+    linked = [TaskRef(row.run, link.n) for link in list_links(template.unresolved_spec["for_each"]) if link.is_map]
+    if is_tolerated(row, active_map.policy) and any(map(tick.state.maps.get, linked)):
+        return  # An upstream map may still fail, and this one with it. Closing that map advances this one again.
     active_map.ended_by_items = True
     if not is_tolerated(row, active_map.policy):
         allowed = f"; `tolerate` allows {active_map.policy.tolerate}" if active_map.policy.tolerate else ""
         tick.fail(task, None, f"{row.failed:,} of its {row.size:,} items failed{allowed}")
-    elif (followed := _find_failed_linked_map(tick, row.run, template)) is not None:
+    elif (followed := _find_failed_map(tick, linked)) is not None:
         tick.transition(task, TaskTransition.UNDEFER, cause=None)
         _fail_upstream(tick, task, followed)
     else:
         succeed_task(tick, task, TaskTransition.RESOLVE, cause=None)
 
 
-def _find_failed_linked_map(tick: Tick, run: RunId, template: MapItemTemplate) -> TaskRow | None:
-    """Return a map to which this map is linked and that has failed, or None if there is none."""
-    refs = [TaskRef(run, link.n) for link in list_links(template.unresolved_spec["for_each"]) if link.is_map]
+def _find_failed_map(tick: Tick, refs: Sequence[TaskRef]) -> TaskRow | None:
+    """Return one of the upstream maps that has failed, or None if there is none."""
     for followed in tick.tasks.load(refs).values():
         if followed.state in FINAL_TASK_STATES and evaluate_edge(ON_EACH, followed.state) is DependencyVerdict.BROKEN:
             return followed

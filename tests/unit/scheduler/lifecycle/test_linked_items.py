@@ -187,3 +187,19 @@ def test_gathered_variable_is_rejected_where_it_would_mislead(fields: dict[str, 
     driver = start(all=step("a/<item> b/<item>", "all", **fields), a=step("", "a/<item>", for_each=[*"AB"]), b=some)
     driver.finish()
     assert message in str(driver.harness.get_task(driver.run).message)
+
+
+def test_map_whose_items_have_ended_waits_for_the_result_of_its_upstream_map() -> None:
+    driver = start(
+        report=step("c/<item>", "report"),
+        a=step("", "a/<item>", for_each=[*"ABC"]),
+        b=step("", "b/<item>", for_each=[*"ABC"]),
+        c=step("a/<item> b/<item>", "c/<item>"),
+    )
+    driver.fail("a[A]")
+    driver.fail("b[B]")
+    for name in ("a[C]", "b[C]", "c[C]"):
+        write(driver, name)
+    assert driver.running == ["a[B]", "b[A]"]
+    driver.finish()
+    assert (driver.state, driver.harness.get_task(driver.run).state) == (RunState.FAILED, "upstream_failed")

@@ -171,7 +171,7 @@ async def test_many_rows_that_fail_ticks_are_quarantined_one_by_one() -> None:
     tick_loop_under_test = make_tick_loop(_Store(buffer), buffer, updates)
     tick_loop_under_test._engine.quarantine_failed_row = lambda _: left.pop()
 
-    async def tick(_: object) -> None:
+    async def tick(_: object, **__: object) -> None:
         if left:
             raise ValueError("a bad row")
         until.set()
