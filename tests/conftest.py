@@ -167,7 +167,7 @@ def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]
         node.start()
         yield node
     finally:
-        node.stop()
+        node.kill()
 
 
 @pytest.fixture
@@ -189,7 +189,7 @@ def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode
         node.start()
         yield node
     finally:
-        node.stop()
+        node.kill()
 
 
 @pytest.fixture

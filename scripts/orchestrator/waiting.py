@@ -26,7 +26,7 @@ async def wait_until(
     Raises:
         TimeoutError: If `timeout_s` expires. The message includes the last result.
     """
-    deadline_s = time.monotonic() + timeout_s
+    deadline_s, delay_s = time.monotonic() + timeout_s, interval_s
     while True:
         try:
             found = poll()
@@ -38,4 +38,6 @@ async def wait_until(
             found = error
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"it did not happen within {timeout_s:g} s; the last answer was {found!r}")
-        await asyncio.sleep(interval_s)
+        await asyncio.sleep(delay_s)
+        # During a long wait, frequent requests would take CPU time from the work that they wait for.
+        delay_s = min(1.05 * delay_s, 5 * interval_s)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+from functools import cache
 import socket
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
@@ -50,6 +51,7 @@ SIGNED_ROUTES = {
 OPEN_ROUTES = {("GET", "/health"), ("GET", "/api/v1/login"), *SIGNED_ROUTES}
 
 
+@cache
 def list_routes() -> set[Route]:
     """Return the method and path pattern of every route of the REST API, its plug-ins and the web UI."""
     routes = [*iter_route_contexts([*_build_app([*_load_plugin_routers()]).routes, *get_web_app().routes])]
@@ -59,9 +61,12 @@ def list_routes() -> set[Route]:
     return {(method, route.path) for route in routes for method in route.methods}
 
 
-ROUTES = list_routes()
-PROTECTED_ROUTES = ROUTES - OPEN_ROUTES - LOGIN_ROUTES
-UNSAFE_ROUTES = {(method, path) for method, path in PROTECTED_ROUTES if method not in ("GET", "HEAD")}
+def list_protected_routes() -> set[Route]:
+    return list_routes() - OPEN_ROUTES - LOGIN_ROUTES
+
+
+def list_unsafe_routes() -> set[Route]:
+    return {(method, path) for method, path in list_protected_routes() if method not in ("GET", "HEAD")}
 
 
 async def collect_statuses(
@@ -98,15 +103,15 @@ async def browser(client: AsyncClient) -> AsyncIterator[httpx.AsyncClient]:
 
 
 def test_route_list_is_complete() -> None:
-    assert {("POST", "/api/v1/runs"), ("POST", "/logout"), *LOGIN_ROUTES, *OPEN_ROUTES} <= ROUTES
-    assert {route for route in UNSAFE_ROUTES if not route[1].startswith("/api/")} == {("POST", "/logout")}
+    assert {("POST", "/api/v1/runs"), ("POST", "/logout"), *LOGIN_ROUTES, *OPEN_ROUTES} <= list_routes()
+    assert {route for route in list_unsafe_routes() if not route[1].startswith("/api/")} == {("POST", "/logout")}
 
 
 @pytest.mark.parametrize("client", ["unix", "tcp"], indirect=True)
 async def test_every_route_needs_credentials(anonymous: httpx.AsyncClient) -> None:
     # Other systems have exempted all paths that end like a public one.
-    assert await collect_statuses(anonymous, PROTECTED_ROUTES, value="health") == dict.fromkeys(PROTECTED_ROUTES, 401)
-    pages = {route for route in PROTECTED_ROUTES if route[0] == "GET" and not route[1].startswith("/api/")}
+    assert await collect_statuses(anonymous, list_protected_routes(), value="health") == dict.fromkeys(list_protected_routes(), 401)
+    pages = {route for route in list_protected_routes() if route[0] == "GET" and not route[1].startswith("/api/")}
     assert await collect_statuses(anonymous, pages, NAVIGATION, value="login") == dict.fromkeys(pages, 303)
     assert await collect_statuses(anonymous, pages, {"Accept": "text/event-stream"}) == dict.fromkeys(pages, 401)
     assert all(400 <= status < 500 for status in (await collect_statuses(anonymous, SIGNED_ROUTES)).values())
@@ -132,7 +137,7 @@ async def test_every_unsafe_route_needs_csrf_token_of_same_session(
     client: AsyncClient, browser: httpx.AsyncClient
 ) -> None:
     token = browser.headers.pop("X-CSRF-Token")
-    assert await collect_statuses(browser, UNSAFE_ROUTES) == dict.fromkeys(UNSAFE_ROUTES, 403)
+    assert await collect_statuses(browser, list_unsafe_routes()) == dict.fromkeys(list_unsafe_routes(), 403)
     body = {"workflow": WORKFLOW, "owner": "ada", "runs": [{}]}
     async with open_session(client) as other:
         for wrong in (other.headers["X-CSRF-Token"], token[:32], token + "00", "00" * 32, "not hexadecimal"):
@@ -142,7 +147,7 @@ async def test_every_unsafe_route_needs_csrf_token_of_same_session(
 
 
 async def test_every_unsafe_route_rejects_foreign_origin(client: AsyncClient, browser: httpx.AsyncClient) -> None:
-    routes, own = {*UNSAFE_ROUTES, ("POST", "/login")}, browser.headers.pop("Origin")
+    routes, own = {*list_unsafe_routes(), ("POST", "/login")}, browser.headers.pop("Origin")
     assert await collect_statuses(browser, routes, {"Origin": "http://evil.example"}) == dict.fromkeys(routes, 403)
     code = await create_code(client)
     for headers in (
@@ -162,7 +167,7 @@ async def test_every_unsafe_route_rejects_foreign_origin(client: AsyncClient, br
 
 @pytest.mark.parametrize("client", ["tcp"], indirect=True)
 async def test_every_route_rejects_foreign_host_unless_there_is_a_token(browser: httpx.AsyncClient) -> None:
-    routes, rebound = ROUTES - OPEN_ROUTES, {"Host": "evil.example", "Origin": "http://evil.example"}
+    routes, rebound = list_routes() - OPEN_ROUTES, {"Host": "evil.example", "Origin": "http://evil.example"}
     assert await collect_statuses(browser, routes, rebound) == dict.fromkeys(routes, 403)
     for host in ("localhost.evil.example", "127.0.0.1.evil.example:80", "evil.example@localhost", "localhost:x", ""):
         assert (await browser.get("/login", headers={"Host": host})).status_code == 403, host

@@ -54,8 +54,9 @@ def make_settings(directory: Path, **overrides: Any) -> Settings:
 
 
 def make_http_client(settings: Settings) -> httpx.AsyncClient:
+    """Return a client for the Unix socket. Without `verify=False`, it would spend 50 ms on loading certificates."""
     path = settings.listen_url.removeprefix("unix:")
-    return httpx.AsyncClient(transport=httpx.AsyncHTTPTransport(uds=path), base_url="http://gateway")
+    return httpx.AsyncClient(transport=httpx.AsyncHTTPTransport(verify=False, uds=path), base_url="http://gateway")
 
 
 async def load_run(store: Store, run_id: str) -> RunRow:

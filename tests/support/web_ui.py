@@ -59,6 +59,7 @@ def post_login_code(login: LoginUrlView) -> str:
         headers={"Origin": f"{address.scheme}://{address.netloc}"},
         timeout=120,
         trust_env=False,
+        verify=False,
     )
     return response.raise_for_status().headers["set-cookie"].partition(";")[0]
 
@@ -66,7 +67,7 @@ def post_login_code(login: LoginUrlView) -> str:
 @asynccontextmanager
 async def connect_to_ui_server(settings: Settings) -> AsyncIterator[UiServer]:
     """Wait until the gateway with these settings is ready, and connect to it."""
-    transport = httpx.AsyncHTTPTransport(uds=settings.listen_url.removeprefix("unix:"))
+    transport = httpx.AsyncHTTPTransport(verify=False, uds=settings.listen_url.removeprefix("unix:"))
     async with (
         AsyncClient(settings.listen_url) as client,
         httpx.AsyncClient(transport=transport, base_url="http://gateway", timeout=120) as http,

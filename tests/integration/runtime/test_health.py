@@ -129,7 +129,7 @@ async def start_health_endpoint(
         serving = asyncio.create_task(serve_health(health, sock))
         uds = sock.getsockname() if sock.family == socket.AF_UNIX else None
         base = "http://warrener" if uds else f"http://127.0.0.1:{sock.getsockname()[1]}"
-        transport = httpx.AsyncHTTPTransport(uds=uds)
+        transport = httpx.AsyncHTTPTransport(verify=False, uds=uds)
         yield await stack.enter_async_context(httpx.AsyncClient(transport=transport, base_url=base))
         serving.cancel()
         await asyncio.wait([serving])
