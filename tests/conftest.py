@@ -55,7 +55,6 @@ structlog.configure(
     ]
 )
 
-_UNIT_DIR = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # pytest-xdist sets it, and commands would truncate their output lines.
 os.environ.setdefault("WARRENER_LOAD_THROTTLE", "false")  # Workers must not throttle themselves on a busy test machine.
 
@@ -90,17 +89,23 @@ def pytest_collection() -> None:
     gc.disable()
 
 
+def _get_latest_start(item: pytest.Item) -> float:
+    """Return the fraction of the test run within which a test's file should start."""
+    timeout = item.get_closest_marker("timeout")
+    if any(map(item.get_closest_marker, ("slurm", "kubernetes", "containers"))) or (timeout and timeout.args[0] >= 900):
+        return 0.4  # Such a file can take ten minutes, and must not be left running alone at the end.
+    return 1.0 if item.nodeid.startswith("tests/unit/") else 0.8
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Interleave CPU-bound test files with those that wait for servers, so that parallel runs use few cores well."""
-    files: dict[bool, dict[Path, float]] = {True: {}, False: {}}
+    """Interleave the files that wait with those that compute. Long files start early, and unit tests fill the end."""
+    latest_starts: dict[Path, float] = {}
     for item in items:
-        files[_UNIT_DIR in item.path.parents].setdefault(item.path, 0.0)
-    for group_positions in files.values():
-        group_positions.update(
-            (path, (index + 0.5) / len(group_positions)) for index, path in enumerate(group_positions)
-        )
-    # The long files finish early, and the short unit tests keep all workers busy until the end.
-    positions = files[True] | {path: 0.8 * position for path, position in files[False].items()}
+        latest_starts[item.path] = min(latest_starts.get(item.path, 1.0), _get_latest_start(item))
+    positions = {}
+    for latest in set(latest_starts.values()):
+        paths = [path for path, start in latest_starts.items() if start == latest]
+        positions |= {path: latest * index / len(paths) for index, path in enumerate(paths)}
     items.sort(key=lambda item: positions[item.path])
 
 
