@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-
 import pytest
 
 from warrener.core.errors import IllegalTransitionError
@@ -18,16 +16,15 @@ from warrener.core.task_states import (
     can_transition,
 )
 
-PAIRS = list(itertools.product(TaskState, TaskTransition))
 
-
-@pytest.mark.parametrize(("state", "transition"), PAIRS)
-def test_only_transitions_in_table_are_allowed(state: TaskState, transition: TaskTransition) -> None:
-    if can_transition(state, transition):
-        assert apply_transition(state, transition) is TRANSITIONS[state, transition]
-    else:
-        with pytest.raises(IllegalTransitionError, match=f"a task that is {state} cannot {transition}"):
-            apply_transition(state, transition)
+@pytest.mark.parametrize("state", TaskState)
+def test_only_transitions_in_table_are_allowed(state: TaskState) -> None:
+    for transition in TaskTransition:
+        if can_transition(state, transition):
+            assert apply_transition(state, transition) is TRANSITIONS[state, transition]
+        else:
+            with pytest.raises(IllegalTransitionError, match=f"a task that is {state} cannot {transition}"):
+                apply_transition(state, transition)
 
 
 def test_only_reopening_leaves_a_final_state() -> None:
