@@ -31,7 +31,7 @@ from warrener_plugins.testing.environment_builders import EnvironmentBuilderTest
 
 @pytest.mark.integration
 class TestPip(EnvironmentBuilderTestSuite):
-    @pytest.fixture(params=["uv", "pip"])
+    @pytest.fixture(params=["uv", pytest.param("pip", marks=pytest.mark.slow)])
     def case(self, request: pytest.FixtureRequest, tmp_path: Path) -> EnvironmentBuilderTestCase:
         return EnvironmentBuilderTestCase(
             EnvironmentRequest("pip", ("six==1.16.0",)),

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.sampling import case_count
 
 _SAMPLE_SIZE = case_count(50)
@@ -25,6 +27,7 @@ def test_generated_scenarios_satisfy_all_properties():
     assert "compared succeeded runs" in sample.stdout
 
 
+@pytest.mark.slow
 def test_seed_replays_same_actions():
     done = run_python("-m", "tests.reference", "--processes", 1, "--seed", 7, 8, 7)
     _, first, _, again = ("\n" + done.stdout.partition("\nactions: ")[0]).split("\nworkflow: ")

@@ -290,6 +290,7 @@ COSTLY: dict[str, dict[str, Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("costly", COSTLY)
 def test_planning_cost_of_one_submission_is_limited(
     harness: SchedulerHarness, call_worker: FakeWorker, costly: str, monkeypatch: pytest.MonkeyPatch

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from functools import cache
 import socket
 from collections.abc import AsyncIterator, Mapping
+from functools import cache
 from pathlib import Path
 from urllib.parse import parse_qs, urljoin, urlsplit
 
@@ -110,7 +110,9 @@ def test_route_list_is_complete() -> None:
 @pytest.mark.parametrize("client", ["unix", "tcp"], indirect=True)
 async def test_every_route_needs_credentials(anonymous: httpx.AsyncClient) -> None:
     # Other systems have exempted all paths that end like a public one.
-    assert await collect_statuses(anonymous, list_protected_routes(), value="health") == dict.fromkeys(list_protected_routes(), 401)
+    assert await collect_statuses(anonymous, list_protected_routes(), value="health") == dict.fromkeys(
+        list_protected_routes(), 401
+    )
     pages = {route for route in list_protected_routes() if route[0] == "GET" and not route[1].startswith("/api/")}
     assert await collect_statuses(anonymous, pages, NAVIGATION, value="login") == dict.fromkeys(pages, 303)
     assert await collect_statuses(anonymous, pages, {"Accept": "text/event-stream"}) == dict.fromkeys(pages, 401)

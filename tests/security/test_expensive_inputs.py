@@ -30,6 +30,7 @@ def count_left_after_one_step(events_harness: EventsHarness, event: Any, number:
     return events_harness.client.get("sources")[0].lag
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "event", "number"),
     [

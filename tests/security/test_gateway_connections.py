@@ -64,7 +64,7 @@ async def closed_within(reader: asyncio.StreamReader, seconds: float) -> bool:
 
 async def test_client_can_open_100_concurrent_connections(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", verify=False, headers=headers, timeout=60) as other:
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
         # A busy machine needs seconds for this many requests.
         with mock.patch.object(connection_limits, "IO_TIMEOUT_S", 60.0):
             answers = await asyncio.gather(*(other.get("/api/v1/runs") for _ in range(100)))
@@ -74,7 +74,7 @@ async def test_client_can_open_100_concurrent_connections(client: AsyncClient, p
 async def test_hundreds_of_incomplete_requests_do_not_delay_other_clients(client: AsyncClient, port: int) -> None:
     attackers = [await opened(port, HALF) for _ in range(600)]
     started_s = time.monotonic()
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", verify=False) as other:  # This client opens a new connection.
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as other:  # This client opens a new connection.
         answer = await other.get("/api/v1/runs", headers={"Authorization": f"Bearer {TOKEN}"})
     assert answer.status_code == 200
     assert time.monotonic() - started_s < 3  # An idle machine needs one second.
@@ -139,7 +139,7 @@ async def test_long_polls_do_not_count_against_idle_connections_per_address(clie
     waiting = {"wait_s": "1", "etag": seen}
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connection_limits, "MAX_PER_ADDRESS", 3):
-        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", verify=False, headers=headers, timeout=60) as proxy:
+        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as proxy:
             answers = await asyncio.gather(*(proxy.get(f"/api/v1/runs/{run.id}", params=waiting) for _ in range(12)))
     assert [answer.status_code for answer in answers] == [200] * 12
 
@@ -147,7 +147,7 @@ async def test_long_polls_do_not_count_against_idle_connections_per_address(clie
 async def test_client_sending_oversized_body_receives_413(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     with mock.patch.object(connection_limits, "IO_TIMEOUT_S", 30.0):
-        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", verify=False, headers=headers, timeout=60) as other:
+        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
             answer = await other.put("/api/v1/settings/log", json={"value": "x" * 10_000_000})
             assert answer.status_code == 413
             assert (await other.get("/health")).status_code == 200
@@ -166,6 +166,7 @@ def _is_cut(connection: socket.socket) -> bool:
     return True
 
 
+@pytest.mark.slow
 async def test_connection_is_closed_if_response_is_not_read(client: AsyncClient, port: int) -> None:
     long = {"workflow": "w", "params": {"x": "x" * 900_000}, "tasks": {"t": {"argv": ["true"]}}}
     run = await client.submit(long, {"x": "y" * 900_000})
@@ -194,7 +195,7 @@ async def test_health_request_flood_causes_one_broker_probe_per_second(
 
     monkeypatch.setattr(MemoryBroker, "publish", counted)
     started_s = time.monotonic()
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", verify=False) as anybody:
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as anybody:
         for _ in range(10):
             answers = await asyncio.gather(*(anybody.get("/health") for _ in range(5)))
             assert {answer.status_code for answer in answers} == {200}

@@ -14,6 +14,7 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", JOBS)
 async def test_job_attacking_its_runner_does_not_block_other_jobs(name: str, tmp_path: Path) -> None:
     worker, mark = JobExecutorHarness(tmp_path), tmp_path / "found"

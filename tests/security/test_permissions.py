@@ -328,6 +328,7 @@ async def test_matrix_has_every_route_with_its_permission() -> None:
     assert {(find_route(case, routes), case.permission) for case in MATRIX} == actual
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", READS, ids=str)
 async def test_no_response_shows_another_project(site: TwoProjects, case: Case) -> None:
     """Without a selected project, lists cover all projects of the caller, and names resolve in the caller's own."""

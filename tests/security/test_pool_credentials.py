@@ -138,6 +138,7 @@ async def test_broker_refuses_everything_outside_own_pool(urls: dict[str, str], 
         await (await open_channel()).queue_purge(own.name)
 
 
+@pytest.mark.slow
 async def test_stolen_token_and_flood_do_not_affect_other_pool(testbed: SchedulerTestbed, urls: dict[str, str]) -> None:
     executor, finish = ScriptedExecutor(), asyncio.Event()
     executor.actions[0] = lambda _: finish.wait()
@@ -245,6 +246,7 @@ async def test_gateway_accepts_reply_only_from_addressed_pool(urls: dict[str, st
             assert (await reply).next == 2
 
 
+@pytest.mark.slow
 async def test_worker_without_configure_permission_survives_deleted_queues(
     testbed: SchedulerTestbed, urls: dict[str, str]
 ) -> None:

@@ -119,6 +119,7 @@ async def test_codes_expire_after_a_day_and_expired_rows_are_deleted(fleet: Flee
     assert await fleet.count_rows() == [2, 0]
 
 
+@pytest.mark.sampled
 @ON_BOTH_DATABASES
 @pytest.mark.parametrize("headers", [NAVIGATION, {"Upgrade-Insecure-Requests": "1"}], ids=["secure", "plain HTTP"])
 async def test_active_session_ends_after_twelve_hours(fleet: Fleet, headers: dict[str, str]) -> None:

@@ -112,6 +112,7 @@ def build_scope(token: str, method: str = "GET", path: str = "/api/v1/runs") -> 
     return {"type": "http", "method": method, "path": path, "headers": headers, "query_string": b""}
 
 
+@pytest.mark.sampled
 @ON_BOTH_DATABASES
 @pytest.mark.parametrize("end", ["revoked", "expired", "disabled"])
 async def test_token_ends_together_with_its_sessions_and_login_codes(gateway: Gateway, end: str) -> None:

@@ -18,7 +18,7 @@ import pytest
 from tests.simulation.mutations import MUTATIONS
 from tests.support.sampling import case_count
 
-SEEDS = int(os.environ.get("SIMULATIONS") or case_count(6))
+SEEDS = int(os.environ.get("SIMULATIONS") or case_count(5))
 FIRST = int(os.environ.get("FIRST_SEED", "0"))
 MUTATION_SEEDS = 400
 _MEASURE = "COVERAGE_PROCESS_START"

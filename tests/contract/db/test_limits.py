@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.support.databases import DAY, NOW, RUN, StoreFactory, insert_tasks, make_run_row, make_task_row
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
@@ -77,6 +79,7 @@ async def test_allocations_are_stored_per_scheduler(store: Store) -> None:
     }
 
 
+@pytest.mark.slow
 async def test_scheduler_can_have_allocations_for_very_many_limits(store: Store) -> None:
     allocations = {f"writer:{n}": SchedulerLimitShare(1, 1, 0, 0) for n in range(40_000)}
     for _ in range(2):

@@ -42,6 +42,7 @@ async def insert_map(store: Store, run: str, n: int, first: int) -> None:
     await store.transact(lambda tx: tx._connection.execute(insert(maps), row | {"run": run, "n": n, "first": first}))
 
 
+@pytest.mark.slow
 async def test_pages_by_end_time_list_each_matching_run_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(monitoring, "_SLICE_SIZE", 8)
     monkeypatch.setattr(runs, "MAX_SEARCHED_RUNS", 19)

@@ -36,6 +36,7 @@ async def test_services_that_start_together_migrate_one_at_a_time(store_factory:
     assert len(await store_factory().read(lambda tx: tx.shards.list_all())) == made[0].shards
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", [POSTGRESQL], indirect=True)
 async def test_services_that_find_existing_tables_create_one_installation(
     store_factory: StoreFactory, url: str
@@ -52,6 +53,7 @@ async def test_services_that_find_existing_tables_create_one_installation(
         assert len(set(made)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.postgresql
 async def test_killed_database_is_unavailable_and_recovers(postgresql: PostgreSQLServer, postgresql_url: str) -> None:
     store = open_store(postgresql_url)

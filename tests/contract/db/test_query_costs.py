@@ -76,6 +76,7 @@ async def insert_history(store: Store, ages_s: range) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=tags))))
 
 
+@pytest.mark.slow
 async def test_work_of_queries_across_runs_does_not_grow_with_history(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -135,6 +136,7 @@ async def test_search_finds_its_candidates_without_the_indexes_on_random_ids(sto
     await store._run(check, "transact")
 
 
+@pytest.mark.slow
 async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tasks(store: Store) -> None:
     run: RunRow = make_run_row(state="running", tasks=5_000, unfinished=2_000)
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]))))

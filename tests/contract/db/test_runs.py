@@ -96,6 +96,7 @@ async def test_rejection_error_does_not_leak_submitted_values(store: Store) -> N
     assert "flu" not in "".join(traceback.format_exception(refused.value))
 
 
+@pytest.mark.slow
 async def test_any_number_of_keys_can_be_queried_in_one_call(store: Store) -> None:
     row = make_run_row("k7")
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[row]))))

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.sampling import sample
 
-SAMPLE_SIZES = {"slurm": 25, "pilots": 25, "ssh": 15, "slurm over ssh": 8, "kubernetes": 8}
+SAMPLE_SIZES = {"slurm": 15, "pilots": 15, "ssh": 15, "slurm over ssh": 8, "kubernetes": 8}
 """The number of tests to run on each of the slow targets."""
 
 

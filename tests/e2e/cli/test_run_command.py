@@ -131,6 +131,7 @@ def start(client: Client, server: Path, project: Project) -> Iterator[Any]:
         yield start_command
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_same_command_resumes_with_its_own_limit(client: Client, project: Project, start: Any, is_killed: bool) -> None:
     first = start(jobs=1)
@@ -442,6 +443,7 @@ def test_failed_run_exits_with_1_and_json_names_task(project: Project) -> None:
     assert (done.returncode, result["failure"]) == (1, {"run": result["id"], "task": "boom", "log_tail": ["why"]})
 
 
+@pytest.mark.slow
 def test_invalid_parameter_is_reported_before_server_starts(project: Project) -> None:
     done = _create_terminal(project).run("run", "gated.yaml", "-p", "contol=x")
     assert (done.returncode, "did you mean 'control'?" in done.stderr) == (2, True)
@@ -481,6 +483,7 @@ workflows:
 """
 
 
+@pytest.mark.slow
 def test_requests_above_the_own_machine_are_reduced_with_a_warning(tmp_path: Path) -> None:
     (tmp_path / "large.yaml").write_text(OVERSIZED)
     env = os.environ | {"WARRENER_CPUS": "3", "WARRENER_STATE": str(tmp_path / ".warrener")}

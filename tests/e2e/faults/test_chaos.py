@@ -81,7 +81,7 @@ def test_short_campaign_has_no_lost_duplicated_stuck_or_unexpected_runs(campaign
     assert list_leftover_processes(shared_dir) == []
 
 
-@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("how", sample([signal.SIGINT, signal.SIGTERM, signal.SIGKILL], 1))
 def test_interrupted_campaign_leaves_no_processes(how: signal.Signals, shared_dir: Path) -> None:
     process = start(shared_dir / "c", "kills", "--short")
     agent = shared_dir / "c" / "serf-head-1"

@@ -103,6 +103,7 @@ def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Proje
     assert project.client.get_logs(run, "last") == "".join(expected.values())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_linked", [False, True])
 def test_changes_in_globs_staged_files_sensors_and_sub_workflows_count(project: Project, is_linked: bool) -> None:
     tasks = {

@@ -244,6 +244,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
         assert "settings are for the target hpc" in terminal.run("admin", "targets", "check", "other").stderr
 
 
+@pytest.mark.slow
 def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
     terminal = Terminal.create(tmp_path)
     terminal.environment.update(WARRENER_TARGET_NAME="hpc", WARRENER_ACCOUNT="ada42")

@@ -54,6 +54,7 @@ async def run_up(directory: Path, port: int, **variables: str) -> AsyncIterator[
         await asyncio.to_thread(up.stop, grace_s=60)
 
 
+@pytest.mark.slow
 async def test_up_exports_every_service_once_and_continues_its_traces_after_a_restart(tmp_path: Path) -> None:
     port = find_free_port()
     async with run_server(TraceCollector(tmp_path)) as collector:

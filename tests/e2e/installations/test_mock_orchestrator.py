@@ -13,7 +13,7 @@ ON_A_CLUSTER = pytest.param(
 )
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["branches", "classes", "maps", ON_A_CLUSTER])
 def test_every_run_is_accounted_for(shape: str) -> None:
     command = [

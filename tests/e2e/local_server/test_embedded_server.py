@@ -90,6 +90,7 @@ def test_clients_share_one_server_that_restarts_after_a_crash_and_stops_with_the
     assert len(list_job_pids(project)) == 1
 
 
+@pytest.mark.slow
 def test_killed_client_leaves_no_process_and_its_run_waits_for_variables(
     project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,6 +137,7 @@ tasks:
 """
 
 
+@pytest.mark.slow
 def test_run_and_rerun_get_the_variables_of_their_own_command(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (project / "nested.yaml").write_text(NESTED)
     monkeypatch.setenv("OTHER", "server")
@@ -157,6 +159,7 @@ def test_run_and_rerun_get_the_variables_of_their_own_command(project: Path, mon
     assert [path for path in stored if b"correct-horse" in path.read_bytes()] == []
 
 
+@pytest.mark.slow
 def test_connected_client_supplies_its_variables_again_after_a_crash(
     project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -221,6 +224,7 @@ def test_deploy_and_up_share_a_new_project_in_either_order(project: Path, first:
             assert connection.state_dir == project / ".warrener"
 
 
+@pytest.mark.slow
 def test_dry_run_starts_no_scheduler_and_opens_nothing_that_project_file_names(project: Path, tmp_path: Path) -> None:
     (project / "warrener.toml").write_text("listen = 'unix:queue.py'\nhealth = 'unix:queue.py'\nkeys = '../keys'")
     (project / ".warrener").mkdir(mode=0o700)
@@ -302,6 +306,7 @@ def test_deleting_the_state_directory_ends_a_busy_server_and_its_jobs(project: P
     wait_until_sync(lambda: not any(map(is_running, processes)))
 
 
+@pytest.mark.slow
 def test_failed_start_gives_the_reason(project: Path) -> None:
     (project / ".warrener").mkdir(mode=0o700)
     (project / ".warrener/warrener.db").write_text("not a database" * 100)

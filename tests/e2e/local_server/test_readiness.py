@@ -6,11 +6,13 @@ import socket
 from pathlib import Path
 
 import httpx
+import pytest
 
 from tests.support.servers.process import ManagedProcess
 from tests.support.terminal import WARRENER
 
 
+@pytest.mark.slow
 def test_up_is_healthy_only_when_it_accepts_and_executes_runs(tmp_path: Path) -> None:
     state = tmp_path / "state"
     up = ManagedProcess.start("up", [WARRENER, "up"], log=tmp_path / "up.log", env={"WARRENER_STATE": str(state)})

@@ -134,6 +134,7 @@ def test_cached_function_gets_its_stored_value_even_if_that_was_deleted(client: 
     assert stored.exists()
 
 
+@pytest.mark.slow
 def test_results_parameters_and_constants_that_exceed_a_message(client: Client, code: ModuleType) -> None:
     days, constant = [dt.date(2026, 1, 2)] * 50_000, {"{{ text }}": b"c" * 600_000}
     forged = {"$type": "dataclass", "class": "os:abort", "value": {}}

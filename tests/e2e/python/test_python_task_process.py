@@ -134,6 +134,7 @@ def run_python(project: Terminal, *arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_task_in_a_package_sees_and_leaves_what_a_direct_call_does(server: Terminal, tmp_path: Path) -> None:
     files = {"pyproject.toml": "", "rows.txt": "7", "src/ticker.py": TICKER, "src/shop/__init__.py": ""}
     files |= {"src/shop/flows.py": FLOWS, "src/shop/runner.py": "NAME = 'own'"}

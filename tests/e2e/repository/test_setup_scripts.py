@@ -88,6 +88,7 @@ def by_find_links_only(_home: Path, _index: str, wheels: Path) -> dict[str, str]
     return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels)}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("configure_index", [by_variable, by_file, by_find_links_only])
 def test_setup_installs_from_index_configured_for_pip(
     checkout: Path, index: str, tmp_path: Path, configure_index: Callable[[Path, str, Path], dict[str, str]]

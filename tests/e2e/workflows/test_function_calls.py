@@ -217,6 +217,7 @@ def test_closing_client_sends_pending_cancellations_and_leaves_other_calls(up: U
         assert client.get_run(run).result(60) == {"wait_for": "wanted"}
 
 
+@pytest.mark.slow
 def test_map_preserves_order_and_limits_calls_in_flight(client: Client) -> None:
     taken = 0
 
@@ -302,6 +303,7 @@ async def test_sync_client_works_inside_running_event_loop(client: Client) -> No
     assert await asyncio.wrap_future(client.call("sums.add", a=2)) == 2
 
 
+@pytest.mark.slow
 def test_calls_survive_crash_of_up_without_loss_or_duplication(client: Client, up: UpProcess) -> None:
     count = case_count(1_000)
     results = client.map("sums.note", name=repeat("notes"), n=range(count), in_flight=count // 2)

@@ -196,6 +196,7 @@ async def test_alert_with_out_of_range_time_is_dropped_and_next_is_sent(
     assert [row.alert.subject for row in await testbed.alerts()] == ["host-1"]
 
 
+@pytest.mark.slow
 async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: AlertingTestbed, server: MailServer) -> None:
     def count_reported() -> int:
         subjects = [mail["Subject"].split() for mail in server.mails]
@@ -330,6 +331,7 @@ async def test_greylisted_email_is_retried_and_rejected_recipient_blocks_no_othe
     assert server.recipients == ["eve@example.org", "ada@example.org"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgresql)])
 async def test_three_processors_send_each_notification_once(
     testbed: AlertingTestbed, server: MailServer, url: str, request: pytest.FixtureRequest
@@ -396,6 +398,7 @@ asyncio.run(run(Settings.read(broker="memory://", gossip="static://")))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["gossip.claimed", "gossip.sent-unrecorded", "gossip.sent"])
 async def test_crash_loses_no_email_and_resends_only_identical_copy(
     testbed: AlertingTestbed, server: MailServer, point: str, tmp_path: Path

@@ -56,6 +56,7 @@ async def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         yield group
 
 
+@pytest.mark.slow
 async def test_process_group_scales_up_and_down(group: ProcessDriverHarness) -> None:
     driver = group.make_driver()
     assert (await driver.list_members()).count == 0

@@ -107,6 +107,7 @@ async def test_silent_partition_is_detected_within_20_s_and_recovers_within_10_s
         assert time.monotonic() - began_s < 10
 
 
+@pytest.mark.slow
 async def test_consumer_is_restored_after_repeated_connection_resets(rabbitmq, amqp_url, proxy):
     """Reset the connection 100 times, at every stage of connecting. The subscription must always resume."""
     async with connected(through(proxy, rabbitmq, amqp_url)) as broker, connected(amqp_url) as direct:

@@ -267,6 +267,7 @@ async def test_memory_brokers_with_same_url_share_queues():
     assert len(await subscription.receive(1)) == 1
 
 
+@pytest.mark.slow
 async def test_broker_can_be_closed_at_any_stage_of_connecting(node: RabbitMQNode, amqp_url: str) -> None:
     for number in range(60):
         broker = RabbitMQBroker.connect(amqp_url, name="test")
@@ -299,6 +300,7 @@ async def test_cancelled_rebind_leaves_no_channel_open(amqp_url: str, monkeypatc
         ] == []
 
 
+@pytest.mark.slow
 async def test_policy_limits_existing_dead_letter_queue(node, amqp_url, connect):
     """docs/operating/deploying.md recommends a policy, because the arguments of an existing queue cannot change."""
     vhost = amqp_url.rpartition("/")[2]

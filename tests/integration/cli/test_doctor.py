@@ -72,6 +72,7 @@ def test_healthy_installation_has_no_faults(
     assert "no service consumes" not in get_messages(found, "broker queues", "warning")
 
 
+@pytest.mark.slow
 def test_empty_servers_are_healthy_and_are_not_modified(doctor: Doctor, amqp_url: str, postgresql_url: str) -> None:
     for _ in range(2):
         code, found = doctor(broker=amqp_url, store=postgresql_url)
@@ -80,6 +81,7 @@ def test_empty_servers_are_healthy_and_are_not_modified(doctor: Doctor, amqp_url
         assert "empty" in get_messages(found, "store", "ok")
 
 
+@pytest.mark.slow
 def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
     doctor: Doctor, rabbitmq: RabbitMQNode, postgresql: PostgreSQLServer, serf_agent: SerfAgent
 ) -> None:
@@ -98,6 +100,7 @@ def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
     assert "sesame" not in json.dumps(found)
 
 
+@pytest.mark.slow
 async def test_broker_permissions_are_checked(rabbitmq: RabbitMQNode, amqp_url: str, tmp_path: Path) -> None:
     async def check(url: str) -> str:
         found = await broker_and_database.check_broker(Settings(broker=url))
@@ -134,6 +137,7 @@ def read_documented_permissions(user: str) -> list[str]:
     return [cell.strip(" `").replace("\\|", "|") for cell in cells]
 
 
+@pytest.mark.slow
 def test_every_cluster_node_is_checked(doctor: Doctor, rabbitmq: RabbitMQNode, amqp_url: str) -> None:
     several = amqp_url.replace("@", "@127.0.0.1:1,")
     code, found = doctor(broker=several)
@@ -144,6 +148,7 @@ def test_every_cluster_node_is_checked(doctor: Doctor, rabbitmq: RabbitMQNode, a
     assert (code, len(found["broker"])) == (1, 2)
 
 
+@pytest.mark.slow
 def test_dead_letters_cause_warning(doctor: Doctor, amqp_url: str) -> None:
     asyncio.run(_declare(amqp_url, with_dead_letter=True))
     code, found = doctor(broker=amqp_url)
@@ -151,6 +156,7 @@ def test_dead_letters_cause_warning(doctor: Doctor, amqp_url: str) -> None:
     assert "1 dead letters" in get_messages(found, "broker queues", "warning")
 
 
+@pytest.mark.slow
 def test_database_with_newer_schema_is_rejected(doctor: Doctor, postgresql_url: str) -> None:
     asyncio.run(_migrate(postgresql_url))
     asyncio.run(_set_newer_schema_revision(postgresql_url))

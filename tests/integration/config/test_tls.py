@@ -65,6 +65,7 @@ def test_unsupported_url_parameter_is_rejected() -> None:
         open_store("postgresql://hare@db/warrener?ssl=require")
 
 
+@pytest.mark.slow
 @pytest.mark.rabbitmq
 async def test_broker_connection_uses_tls_and_verifies_certificate(
     authority: CertificateAuthority, tmp_path: Path

@@ -555,6 +555,7 @@ async def test_cancelled_task_leaves_no_partial_files(site: SiteLayout, director
     assert not [path for path in site.root.rglob("*") if path.is_file()]
 
 
+@pytest.mark.slow
 async def test_output_accounts_for_files_omitted_from_long_list(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
     executor = StageExecutor(open_transfers(site, stage_roots=(directory,)))

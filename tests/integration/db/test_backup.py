@@ -81,6 +81,7 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
     assert [row["id"] for row in read_archive(settings.archive_dir)] == ["x"]
 
 
+@pytest.mark.sampled
 async def test_restore_brings_back_no_credentials(settings: Settings, tmp_path: Path) -> None:
     def find(tx: Transaction) -> list[object]:
         return [tx.sessions.find(["session"]), tx.sessions.find_code(["code"]), tx.tokens.list_for_user("ada")]
@@ -114,6 +115,7 @@ async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) ->
     assert (await read_database(settings))[0] == ["one"]
 
 
+@pytest.mark.sampled
 async def test_restore_is_rejected_while_services_are_running(settings: Settings, tmp_path: Path) -> None:
     await accept(settings, "one")
     backup = await create_backup(settings, tmp_path / "backup")

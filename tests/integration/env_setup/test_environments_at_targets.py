@@ -101,6 +101,7 @@ async def test_200_requests_on_two_sites_build_twice(
     assert len({result["digest"] for result in results}) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "script"), [(release_wheel, "python -m tool"), (release_conda_package, "echo $TOOL")]
 )
@@ -151,6 +152,7 @@ def mirror(tmp_path: Path) -> Iterator[str]:
         server.shutdown()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("condarc", "conda"),
     [

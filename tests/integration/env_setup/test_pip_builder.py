@@ -113,6 +113,7 @@ async def test_environment_has_its_packages_and_is_reused(uv: Venvs) -> None:
     assert (again.path, again.digest) == (built.path, built.digest)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["own @ file://{wheel}", "{wheel}", "--no-index\n--find-links {wheel.parent}\nown"])
 async def test_rebuilt_wheel_gives_a_new_environment_and_digest(uv: Venvs, tmp_path: Path, line: str) -> None:
     (wheel := tmp_path / "wheels/own-1-py3-none-any.whl").parent.mkdir()
@@ -132,6 +133,7 @@ async def test_rebuilt_wheel_gives_a_new_environment_and_digest(uv: Venvs, tmp_p
     assert (await uv.build(spec, log=BuildOutput())).reused
 
 
+@pytest.mark.slow
 async def test_edited_source_directory_is_built_again(uv: Venvs, tmp_path: Path) -> None:
     source = tmp_path / "source"
     spec = EnvironmentTaskSpec.model_validate({"pip": [package(source, "os.makedirs('build/lib', exist_ok=True)")]})
@@ -163,6 +165,7 @@ async def test_files_added_by_job_do_not_trigger_rebuild(uv: Venvs) -> None:
     assert (await uv.build(SIX, log=BuildOutput())).reused
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [".complete", ".files"])
 async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: Venvs, name: str) -> None:
     built = await uv.build(SIX, log=BuildOutput())
@@ -172,6 +175,7 @@ async def test_fifo_in_place_of_marker_file_does_not_block_build(uv: Venvs, name
     assert run(again.python, "-c", "import six; print(six.__version__)") == "1.16.0"
 
 
+@pytest.mark.slow
 async def test_failed_build_reports_reason_and_leaves_no_files(venvs: Venvs, tmp_path: Path) -> None:
     requirement = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
     with pytest.raises(TaskFailedError, match="no compiler for rabbits") as failed:
@@ -197,6 +201,7 @@ async def test_lock_with_hashes_requires_hash_for_every_package(uv: Venvs, tmp_p
     assert len(list_environments(tmp_path / "envs")) == 1
 
 
+@pytest.mark.slow
 async def test_wrong_hash_in_lock_fails_build(venvs: Venvs, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
         await venvs.build(
@@ -252,6 +257,7 @@ async def worker(envs: Path, builder: str, recipe: dict[str, Any]) -> asyncio.su
     )
 
 
+@pytest.mark.slow
 async def test_two_concurrent_processes_build_once(tmp_path: Path) -> None:
     workers = [await worker(tmp_path / "envs", "uv", {}) for _ in range(2)]
     printed = [(await worker.communicate())[0].decode().splitlines()[-1].split() for worker in workers]
@@ -259,6 +265,7 @@ async def test_two_concurrent_processes_build_once(tmp_path: Path) -> None:
     assert printed[0][1] == printed[1][1]
 
 
+@pytest.mark.slow
 async def test_build_waits_for_surviving_installer_of_killed_worker(uv: Venvs, tmp_path: Path) -> None:
     begun, gate = tmp_path / "begun", tmp_path / "gate"
     os.mkfifo(begun)
@@ -303,6 +310,7 @@ async def test_killed_installer_fails_build_and_leaves_no_files(uv: Venvs, tmp_p
     assert list_environments(tmp_path / "envs") == []
 
 
+@pytest.mark.slow
 async def test_incomplete_or_broken_environment_is_rebuilt(uv: Venvs) -> None:
     built = await uv.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())
     (built.path / ".complete").unlink()

@@ -39,6 +39,7 @@ async def read_everything(client: AsyncClient) -> list[Any]:
     return lists + [await client.get(kind.plural) for kind in list_kinds("apply") if "get" in kind.operations]
 
 
+@pytest.mark.slow
 async def test_sequence_of_files_behaves_like_updates_of_a_dictionary(client: AsyncClient) -> None:
     rng, stored = Random(1), dict[str, Any](policy={})
     for _ in range(10):

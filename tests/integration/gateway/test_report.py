@@ -99,6 +99,7 @@ async def test_report_from_a_remote_gateway_stays_small(tmp_path: Path, shape: s
         assert text in _Document(result.stdout).text
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "shape",
     [

@@ -28,8 +28,7 @@ async def test_invalid_targets_file_changes_nothing(client: AsyncClient) -> None
     assert (await client.get("targets")).version == 0
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("long", [False, True])
+@pytest.mark.parametrize("long", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_submission_is_validated_against_targets_file(client: AsyncClient, long: bool) -> None:
     more = {"description": "x" * 1_100_000} if long else {}  # Large workflows are validated in a subprocess.
     await client.submit({**workflow(argv=["a"], target="hcp"), **more})

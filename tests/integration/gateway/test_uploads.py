@@ -88,6 +88,7 @@ class GatewayStore:
         return await UploadStore(self._gateway, link, print).get(keys, into, on_progress)
 
 
+@pytest.mark.slow
 class TestGatewayStore(ContentStoreTestSuite):
     can_collect = False
 
@@ -114,6 +115,7 @@ class TestGatewayStore(ContentStoreTestSuite):
         return damage
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", sample(["sqlite", POSTGRESQL], 1))
 async def test_referenced_files_survive_cleanup_and_restore_and_any_gateway_serves_them(
     backend: str, directory: Path, tmp_path: Path, request: pytest.FixtureRequest

@@ -244,6 +244,7 @@ async def test_function_needs_only_the_standard_library(worker: JobExecutorHarne
     assert (found[0], {*found[1]} - {"sitecustomize", "cloudpickle"}) == (env, {"__main__", "etl", "warrener"})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("code", "name"),
     [

@@ -104,6 +104,7 @@ def test_explicit_settings_win_and_logins_are_added_to_discovered_urls() -> None
         apply_discovered_addresses(Settings(broker_login="hare"), FOUND)
 
 
+@pytest.mark.slow
 @pytest.mark.serf
 async def test_service_discovers_installation_and_ignores_forged_replies(tmp_path: Path) -> None:
     here = f"127.0.0.1:{find_free_port()}"

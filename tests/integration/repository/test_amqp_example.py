@@ -48,6 +48,7 @@ def fleet(rabbitmq: RabbitMQNode) -> Iterator[LocalInstallation]:
         yield fleet
 
 
+@pytest.mark.slow
 @pytest.mark.rabbitmq
 def test_plain_amqp_client_submits_run_and_receives_final_state(fleet: LocalInstallation) -> None:
     own = _own(fleet)
@@ -66,6 +67,7 @@ def test_plain_amqp_client_submits_run_and_receives_final_state(fleet: LocalInst
     assert states[-1] == "succeeded"
 
 
+@pytest.mark.slow
 @pytest.mark.rabbitmq
 def test_plain_amqp_worker_executes_calls(fleet: LocalInstallation) -> None:
     socket = fleet.state / "gateway.sock"

@@ -50,6 +50,7 @@ def started(body: str, seconds: float = 20) -> subprocess.Popen[str]:
     return process
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_first_signal_stops_service_gracefully(number: signal.Signals) -> None:
     process = started("await asyncio.Event().wait()")
@@ -107,6 +108,7 @@ def test_service_exits_when_stop_timeout_expires() -> None:
     assert "the stop timeout expired" in errors
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "code"),
     [
@@ -128,6 +130,7 @@ def test_unexpected_error_is_logged_as_json_with_traceback_without_passwords() -
     assert "secret" not in line
 
 
+@pytest.mark.slow
 def test_armed_crash_point_kills_process_on_requested_pass() -> None:
     body = 'for n in range(3): print(n, flush=True); crash_point("worker.spooled")'
     process = start(body, WARRENER_CRASH_AT="worker.spooled:2")

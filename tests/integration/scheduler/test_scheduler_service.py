@@ -220,7 +220,7 @@ class SchedulerTestbed:
         assert await self.wait_until_finished(run) == RunState.SUCCEEDED
 
 
-@pytest.fixture(params=["light", REAL])
+@pytest.fixture(params=["light", pytest.param(*REAL.values, marks=[*REAL.marks, pytest.mark.slow])])
 async def testbed(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[SchedulerTestbed]:
     if request.param == "light":
         node = MemoryBrokerServer()
@@ -237,6 +237,7 @@ async def testbed(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         await world.end()
 
 
+@pytest.mark.parametrize("testbed", ["light", REAL], indirect=True)
 async def test_run_is_accepted_dispatched_and_completed(testbed: SchedulerTestbed) -> None:
     async with testbed.scheduler():
         await testbed.complete_run("a")
@@ -494,6 +495,7 @@ async def wait_for_leaders(world: SchedulerTestbed, names: set[str]) -> None:
     await wait_until(lambda: get_leaders(world), lambda found: found == names, timeout_s=WITHIN_S)
 
 
+@pytest.mark.parametrize("testbed", ["light", REAL], indirect=True)
 async def test_second_scheduler_gets_its_share_and_takes_over_when_first_stops(testbed: SchedulerTestbed) -> None:
     async with testbed.scheduler("one"):
         await testbed.complete_run("a")

@@ -102,6 +102,7 @@ async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, t
         assert await process.wait() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["worker.direct-executed", "worker.direct-reported"])
 async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with run_fake_scheduler(amqp_url, tmp_path) as scheduler:
@@ -117,7 +118,7 @@ async def test_direct_call_of_dead_worker_is_redelivered_and_claimed(amqp_url: s
             assert report.output == 8
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["worker.spooled", "worker.reported", "worker.receipt-received"])
 async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: Path, point: str) -> None:
     async with run_fake_scheduler(amqp_url, tmp_path) as scheduler:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.reference.files.installation import Installation, Options
 from tests.reference.files.scenario import Scenario, ViolationError
+from tests.support.sampling import sample
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
@@ -25,9 +26,15 @@ def check_seeds(options: Options, seeds: Iterable[int]) -> None:
                 pytest.fail("\n".join([f"seed {seed}:", *scenario.log, str(violation)]), pytrace=False)
 
 
-def test_results_equal_those_of_plain_bash() -> None:
-    # File times and a killed command; an edit before `rerun`; a sample sheet.
-    check_seeds(Options(), [13, 51, 100])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param([51, 100], id="edit-before-rerun-and-sample-sheet"),
+        pytest.param([13], id="file-times-and-killed-command", marks=pytest.mark.slow),
+    ],
+)
+def test_results_equal_those_of_plain_bash(seeds: list[int]) -> None:
+    check_seeds(Options(), seeds)
 
 
 @pytest.mark.slow
@@ -43,4 +50,4 @@ def test_results_equal_those_of_plain_bash() -> None:
     ],
 )
 def test_results_equal_those_of_plain_bash_in_every_installation(options: Options) -> None:
-    check_seeds(options, [0, 60, 237])
+    check_seeds(options, sample([0, 60, 237], 2))

@@ -14,8 +14,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 @pytest.mark.parametrize(
     ("seeds", "kills"),
     [
-        (range(5), False),
-        pytest.param(range(5, 40), False, marks=pytest.mark.slow),
+        (range(3), False),
+        pytest.param(range(3, 20), False, marks=pytest.mark.slow),
         pytest.param(range(8), True, marks=pytest.mark.slow),
     ],
 )

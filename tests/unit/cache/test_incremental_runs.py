@@ -150,6 +150,7 @@ def test_defaults_apply_to_sub_workflows_and_skip_tasks_that_cannot_be_cached(ha
         WorkflowDefinition.parse({"workflow": "w", "tasks": ONE_JOB, "defaults": {"cache": {"key": "k"}}})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shape", ["task", "map", "each"])
 def test_needs_without_a_file_invalidates_when_upstream_ran_again(harness: CacheHarness, shape: str) -> None:
     load = step("{{ item }}.done", inputs=["data/{{ item }}"], for_each=["A", "B"])
@@ -408,6 +409,7 @@ def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: l
         assert harness.get_output_path("plot").read_text() == incremental
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("later", [
     {"b": step("data/C", inputs=["out"])},
     {"b": step("data/{{ item }}", inputs=["out"], for_each=["A", "C"])},

@@ -56,7 +56,7 @@ def measure_twice(size: int, second: dict[str, Any], top: dict[str, Any]) -> tup
     return measure_run(harness, tasks, top), measure_run(harness, tasks, top)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("second", "top"),
     [

@@ -223,6 +223,7 @@ async def test_dataset_shows_what_made_it_and_what_it_was_made_from(ui_server: U
     assert not page.select("[href^=javascript]")
 
 
+@pytest.mark.slow
 async def test_lists_of_a_large_fleet_are_bounded_and_start_with_problems(
     ui_server: UiServer, monkeypatch: pytest.MonkeyPatch
 ):

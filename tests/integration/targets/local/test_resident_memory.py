@@ -27,6 +27,7 @@ def make_job(worker, code, sleep_s):
     return worker.make_assignment(f'{sys.executable} -c "{program}" || true', resources={"memory": "100MiB"})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", WITHIN_100_MIB)
 async def test_job_within_its_memory_succeeds(case, tmp_path):
     worker = JobExecutorHarness(tmp_path)

@@ -108,6 +108,7 @@ async def test_finished_job_is_not_confused_with_next_job(target, job, start, tm
     assert (ended.exit_code, ended.error) == (0, None)
 
 
+@pytest.mark.slow
 async def test_stop_at_any_moment_never_reaches_next_job(target, job, start, tmp_path):
     rng, other = Random(1), LocalTarget(tmp_path / "attempts")
 

@@ -150,6 +150,7 @@ class TestProcessCleanup:
         await wait_for_end(target, started)
         assert not is_alive(daemon)
 
+    @pytest.mark.slow
     async def test_rapidly_forking_processes_are_all_killed(self, target, job, tmp_path):
         started = await start_job(target, job(*python(STORM), grace_s=0.1))
         await wait_until(

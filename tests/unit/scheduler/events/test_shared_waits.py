@@ -69,7 +69,7 @@ def play(seed: int) -> list[Any]:
     return [*seen, sorted((dispatch.task_name, str(dispatch.body)) for dispatch in harness.dispatches)]
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(case_count(10)))
 def test_sharing_is_invisible(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     shared = play(seed)

@@ -86,6 +86,7 @@ def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harn
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("rule", [{"consume": "latest"}, {"debounce": {"wait": 30, "max_wait": 60}}])
 @pytest.mark.parametrize(("retracted", "runs"), [("4", ["a/3"]), ("34", ["a/2"]), ("234", [])])
 def test_newest_usable_version_replaces_retracted_one(

@@ -49,6 +49,7 @@ def finish(harness: EventsHarness, kind: str, name: str = "", **report: Any) -> 
     return active
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("join", JoinMode)
 @pytest.mark.parametrize("is_built_first", [True, False])
 def test_environment_never_changes_whether_a_job_runs(

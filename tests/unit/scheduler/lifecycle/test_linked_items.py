@@ -121,6 +121,7 @@ class PipelineDriver(RunDriver):
         raise AssertionError(f"the run does not end: {self.harness.get_states(self.run)}")
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("case", range(case_count(20)))
 def test_failure_stops_exactly_the_jobs_that_need_it(case: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,6 +136,7 @@ def test_failure_stops_exactly_the_jobs_that_need_it(case: int, monkeypatch: pyt
     assert (driver.work() >= stopped, driver.state) == (True, RunState.SUCCEEDED)
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("case", range(case_count(20)))
 def test_requested_files_run_exactly_the_jobs_that_they_need(case: int, tmp_path: Path) -> None:

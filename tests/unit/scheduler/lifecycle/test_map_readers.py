@@ -132,6 +132,7 @@ def test_each_line_becomes_item_that_other_maps_can_chain_to(
     assert [reading.harness.last_dispatch(name).body["args"]["x"] for name in names] == items * 2
 
 
+@pytest.mark.slow
 def test_fifty_thousand_items_keep_their_order_and_are_stored_once(reading: MapReaderRun) -> None:
     names = [f"photos/2026/img-{n:06}.png" for n in range(50_000)]
     reading.begin("\n".join(names), {**FILE, "max_items": 50_000, "max_parallel": 2})

@@ -208,7 +208,7 @@ def test_long_map_creates_rows_only_for_active_and_finished_items(
     harness.check_invariants()
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_items_with_large_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     tasks = {"each": {"workflow": "inner", "for_each": [*range(12)]}}
@@ -426,7 +426,7 @@ def test_items_that_finish_on_creation_store_no_copy_of_parameters(
     assert sum(len(item.spec) for item in items) < len(LONG["long"])
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("needs", [{"for_each": [*range(200)]}, {"needs": [{"task": "first", "each": True}]}])
 def test_tick_creates_few_items_when_each_stores_long_parameter(
     harness: SchedulerHarness, needs: dict[str, Any]

@@ -176,6 +176,7 @@ def test_only_the_item_that_a_new_task_reads_is_recreated(harness: Pipelines) ->
     assert harness.begin(tasks).complete() == expected
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_large", [False, True])
 def test_rerunning_a_reader_recreates_its_input(
     harness: Pipelines, monkeypatch: pytest.MonkeyPatch, is_large: bool
@@ -235,6 +236,7 @@ def test_deletion_does_not_hold_up_a_run_if_the_target_has_lost_its_workers(harn
     assert (harness.get_states(harness.last_run)["make[delete][]"], harness.state) == ("expired", "succeeded")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("samples", [2, 12])
 def test_dispatches_of_a_cached_run_do_not_grow_with_its_samples(harness: Pipelines, samples: int) -> None:
     tasks = {
@@ -251,6 +253,7 @@ def test_dispatches_of_a_cached_run_do_not_grow_with_its_samples(harness: Pipeli
 KEPT = {"trim": {"temporary": False}, "align": {"temporary": False}}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("lost", "expected"),
     [
@@ -447,6 +450,7 @@ def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(index: int, 
     assert_fresh(harness, tasks)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", range(case_count(30)))
 def test_commands_and_faults_at_any_moment_leave_no_task_waiting_for_a_helper(index: int, tmp_path: Path) -> None:
     rng, harness, tasks = Random(f"{SEED}:{index}"), Pipelines(tmp_path), dict[str, Any]()

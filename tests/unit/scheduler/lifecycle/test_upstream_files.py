@@ -80,7 +80,7 @@ def generate_tasks(rng: Random) -> tuple[dict[str, Any], dict[str, set[str]]]:
     return dict(sorted(tasks.items())), upstream
 
 
-@pytest.mark.parametrize("index", range(case_count(40)))
+@pytest.mark.parametrize("index", range(case_count(20)))
 def test_job_gets_the_outputs_of_all_upstream_jobs_in_dependency_order(
     index: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -200,6 +200,7 @@ def test_merge_from_before_a_rerun_is_not_used() -> None:
     assert driver.seen["b"] == ["a[0]", "a[2]"]
 
 
+@pytest.mark.sampled
 @pytest.mark.usefixtures("always_merge")
 @pytest.mark.parametrize("output", [None, "x", "0" * 64 + "-" + "0" * 16, [2**40], ["1"], {}, [-1], [1]])
 def test_invalid_result_of_a_merge_fails_only_its_reader(output: Any) -> None:

@@ -161,6 +161,7 @@ def test_backfill_skips_time_whose_older_run_is_retried() -> None:
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("task_class", [None, "batch"])
 @pytest.mark.parametrize(
     ("inner", "outer", "by_default", "with_batch"),

@@ -81,6 +81,7 @@ def test_occurrence_does_not_query_run_times_separately(
     assert schedules_harness.get_run(schedules_harness.list_occurrences()[0].run).state == "running"
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("overlap", "started"),
@@ -317,6 +318,7 @@ def apply_random_event(schedules_harness: SchedulesHarness, rng: Random, engines
         schedules_harness.deliver(schedules_harness.worker.heartbeat())
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_OCCURRENCES", "400"))), case_count(25)))
 def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
