@@ -31,6 +31,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     return {"PYTHONPATH": os.pathsep.join(filter(None, [str(target), os.environ.get("PYTHONPATH")]))}
 
 
+@pytest.mark.slow
 def test_example_passes_conformance_suite(installed: dict[str, str], tmp_path: Path) -> None:
     source = shutil.copytree(EXAMPLE, tmp_path / "source")
     command = [sys.executable, "-m", "pytest", "-q", "-W", "error", f"--basetemp={tmp_path / 'tmp'}"]

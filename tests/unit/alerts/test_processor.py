@@ -157,6 +157,7 @@ def test_alert_of_kind_test_from_broker_is_ignored() -> None:
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -177,6 +178,7 @@ def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> No
 # ── Clock skew ──
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ahead", [timedelta(days=-400), timedelta(hours=12)], ids=str)
 def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, tmp_path: Path) -> None:
     async def main() -> None:
@@ -327,6 +329,7 @@ def test_exception_while_sending_outage_email_does_not_stop_processor() -> None:
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_flapping_database_is_reported_once_per_window() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -446,6 +449,7 @@ def test_notification_overdue_after_restart_waits_until_quiet_hours_end(tmp_path
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_rejected_notification_does_not_block_later_ones() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -460,6 +464,7 @@ def test_rejected_notification_does_not_block_later_ones() -> None:
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_unsent_notification_is_merged_with_later_alerts() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -474,6 +479,7 @@ def test_unsent_notification_is_merged_with_later_alerts() -> None:
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_unreadable_notification_stays_pending_and_blocks_no_others() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -521,6 +527,7 @@ def test_exception_while_sending_does_not_block_other_notifications() -> None:
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_email_sent_just_before_outage_is_not_resent_by_other_processor() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()

@@ -25,6 +25,7 @@ print(project.run_program("", 1, 42).problem)
 RUN_TASK = "import os; print(file=open(os.environ['BENCH_LEDGER'], 'a'), flush=True); "
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("program", "problem"),
     [

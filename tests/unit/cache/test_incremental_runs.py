@@ -339,6 +339,7 @@ def test_dry_run_predicts_that_deleted_temporary_outputs_are_created_again(harne
     assert (status.state, status.cached) == ("succeeded", 0)
 
 
+@pytest.mark.slow
 def test_dry_run_agrees_with_a_run_whose_manifests_are_merged(harness: CacheHarness) -> None:
     tasks = {"m": step("m/{{ item }}", for_each=[*range(33)], temporary=True), "all": step("all", inputs=["m/*"])}
     tasks["undeclared"] = step("other", needs=["m"])

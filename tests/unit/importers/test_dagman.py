@@ -390,6 +390,7 @@ def test_exponential_and_cyclic_macros_are_rejected(directory: Path) -> None:
     ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "line",
     [

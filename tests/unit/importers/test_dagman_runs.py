@@ -57,6 +57,7 @@ def exit_code(dispatch: Dispatch) -> int:
     return subprocess.run(dispatch.body["argv"], env=env, check=False).returncode
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("lines", "failing", "expected"),

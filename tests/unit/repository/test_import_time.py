@@ -39,6 +39,7 @@ def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> No
 SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "pygments", "rich", "sqlalchemy.orm", "typer"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [

@@ -109,6 +109,7 @@ def uses() -> list[PatternUse]:
     return list({(use.pattern, use.method): use for module in modules() for use in uses_in(module)}.values())
 
 
+@pytest.mark.slow
 def test_patterns_in_code_are_discovered(uses: list[PatternUse]) -> None:
     places = {use.place.partition(":")[0] for use in uses}
 
@@ -121,6 +122,7 @@ def test_patterns_in_code_are_discovered(uses: list[PatternUse]) -> None:
     assert len(uses) > 40
 
 
+@pytest.mark.slow
 def test_four_times_the_input_takes_at_most_six_times_as_long(uses: list[PatternUse]) -> None:
     assert not [(use.place, use.method, piece) for use in uses for piece in PIECES if grows(use, piece)]
 

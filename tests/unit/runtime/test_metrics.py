@@ -64,7 +64,7 @@ def test_metric_names_are_unique() -> None:
     assert len(names) == len(set(names))
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_scheduler_and_workers_start_without_prometheus_client_and_opentelemetry() -> None:
     script = """
 import asyncio, sys

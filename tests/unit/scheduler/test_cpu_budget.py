@@ -129,6 +129,7 @@ EXPENSIVE: dict[str, Callable[[Harness], object]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("owner", ["me", "other"])
 @pytest.mark.parametrize("name", EXPENSIVE)
@@ -348,6 +349,7 @@ def test_long_event_processor_steps_delay_another_owner_only_once(harness: Harne
     assert harness.cpu_s > before_s
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("names", [1, 12])
 def test_child_runs_finishing_together_neither_stall_tick_nor_fail(harness: Harness, names: int) -> None:

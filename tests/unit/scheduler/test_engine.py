@@ -58,7 +58,7 @@ def test_finished_runs_leave_nothing_in_memory(
     assert not any(len(ready_queue.window) for ready_queue in state.ready_queues)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_ready_tasks_beyond_memory_limit_stay_in_database(harness: SchedulerHarness) -> None:
     for number in range(30):
         harness.submit({f"t{n}": call() for n in range(200)}, RunSubmission(key=str(number)))

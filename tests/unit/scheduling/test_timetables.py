@@ -44,6 +44,7 @@ def test_daily_cron_fires_365_times_per_year(zone: str) -> None:
         assert all(a < b for a, b in pairwise(found))
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 @pytest.mark.parametrize("seed", sample(range(100), 3))

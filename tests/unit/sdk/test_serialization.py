@@ -191,7 +191,7 @@ def test_deep_and_wide_values_fit_into_a_report(store: ValueStore) -> None:
         assert pass_on(value, store) == value
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_large_values_are_written_without_a_copy_in_memory(store: ValueStore) -> None:
     value = {"bytes": bytes(20_000_000), "text": "x" * 20_000_000, "rows": ["y" * 10_000] * 2_000}
     tracemalloc.start()

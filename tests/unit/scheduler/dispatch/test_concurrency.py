@@ -24,6 +24,7 @@ def cluster() -> ClusterHarness:
     return found
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("when_full", "expected_states"),

@@ -62,6 +62,7 @@ def test_owners_get_their_shares_regardless_of_task_duration(schedulers: int, ru
     assert get_usage_shares(cluster) == pytest.approx({"ada": 3 / 6, "bob": 2 / 6, "eve": 1 / 6}, rel=0.03)
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("was_paused", [False, True])
 def test_owner_accumulates_no_credit_while_idle_or_paused(was_paused: bool) -> None:
@@ -113,6 +114,7 @@ def test_shares_apply_to_tasks_queued_before_they_were_configured() -> None:
     cluster.first_scheduler.check_invariants()
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("seed", sample(range(100), 4))
 def test_urgent_tasks_start_in_reserved_slots_and_excess_tasks_expire(seed: int) -> None:
@@ -183,6 +185,7 @@ def test_lent_slots_are_used_by_other_classes_and_returned_as_tasks_finish() -> 
     assert len(cluster.list_starts(batch)) == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("paused", ["workflow=w", "owner=me", "class=batch", "limit=tape"])
 def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None:

@@ -228,7 +228,7 @@ def test_file_is_staged_at_site_that_has_it_cached(harness: SchedulerHarness) ->
         assert harness.get_task(run).worker == site
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_many_unmatched_requirements_are_not_reevaluated_every_second() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("a")

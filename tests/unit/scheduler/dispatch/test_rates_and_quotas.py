@@ -89,6 +89,7 @@ def test_limit_is_not_reserved_needlessly(
     assert (len(cluster.list_starts(light)) < 9) == is_reserved
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_rate_limit_allows_burst_then_steady_rate(schedulers: int) -> None:

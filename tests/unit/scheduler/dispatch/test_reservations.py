@@ -47,6 +47,7 @@ def test_largest_task_starts_within_stated_bound(seed: int) -> None:
     assert cluster.list_starts(heavy)[0].at_s <= bound_s
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_large_tasks_start_without_time_estimates_while_small_tasks_continue(schedulers: int) -> None:
@@ -108,7 +109,7 @@ def test_reservation_ends_when_its_worker_dies(cluster: ClusterHarness) -> None:
     assert (names(cluster), get_reservation_bounds(cluster)) == (["heavy"], [])
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_schedulers_share_workers_that_tasks_of_both_require() -> None:
     cluster = ClusterHarness(2)
     cluster.add_worker("cpu", 8)

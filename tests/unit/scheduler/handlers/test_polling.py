@@ -41,7 +41,7 @@ def test_aging_raises_priority_of_tasks_in_ready_window(harness: SchedulerHarnes
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["high", "old", "new"]
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_aging_raises_priority_of_tasks_outside_ready_window(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -411,7 +411,7 @@ def test_paused_run_starts_nothing_new_and_resumes_where_it_stopped(
     harness.check_invariants()
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_ready_tasks_of_paused_run_leave_ready_queue(harness: SchedulerHarness) -> None:
     run = harness.submit({f"t{n}": call() for n in range(3_000)})
     assert send_command(harness, run, "pause") is None

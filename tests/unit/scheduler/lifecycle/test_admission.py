@@ -91,7 +91,7 @@ def assert_one_at_a_time(events_harness: EventsHarness, expected: list[RunId]) -
     assert {events_harness.get_run(run).state for run in expected} == {"succeeded"}
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, cluster = Random(seed), ClusterHarness(2, seed=seed, step_s=2)
@@ -215,6 +215,7 @@ def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
     assert_one_at_a_time(events_harness, [later, failed])
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("top", [KEYED, {}], ids=["key", "overlap"])
 @pytest.mark.parametrize("retries_outer", [False, True])
@@ -318,6 +319,7 @@ def test_run_holds_concurrency_key_while_being_reopened_in_chunks(monkeypatch: p
         assert_one_at_a_time(events_harness, [large, new])
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("top", [KEYED, {}], ids=["key", "overlap"])
 @pytest.mark.parametrize("on_data", [False, True], ids=["window", "dataset"])

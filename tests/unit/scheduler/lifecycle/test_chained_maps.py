@@ -72,6 +72,7 @@ def test_failed_item_fails_its_successors_and_retry_runs_only_those(
     harness.check_invariants()
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("tolerate", [0, 1])
 @pytest.mark.parametrize("inner", [False, True])

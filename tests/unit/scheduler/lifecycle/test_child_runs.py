@@ -283,7 +283,7 @@ def test_too_deeply_nested_workflows_are_rejected() -> None:
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {"workflow": "w0"}}, "workflows": deep})
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_child_runs_of_parallel_tasks_also_start_over_several_ticks(harness: SchedulerHarness) -> None:
     inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
     run = submit(harness, {f"a{n}": {"workflow": "inner"} for n in range(12)}, inner=inner)
@@ -349,7 +349,7 @@ def test_child_run_fixed_by_operator_is_not_repeated_by_retry(
     assert (harness.get_states(run), len(harness.list_runs())) == ({"clean": TaskState.DEFERRED}, 3)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_total_task_count_of_nested_maps_is_limited(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     deepest = {"tasks": {f"t{n}": call() for n in range(3)}}
     middle = {"tasks": {"each": {"workflow": "deepest", "for_each": {"over": list(range(1_000)), "max_parallel": 1}}}}

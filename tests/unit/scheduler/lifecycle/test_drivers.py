@@ -54,7 +54,7 @@ def test_each_name_becomes_one_task_despite_repeats_and_crashes(seed: int) -> No
     assert (run.state, run.harness.get_run(run.run).tasks) == (result, len(sent) + 1)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_run_grows_large_without_a_new_definition() -> None:
     run = RunDriver(DRIVER)
     digest = run.harness.get_run(run.run).digest

@@ -254,6 +254,7 @@ def test_failure_stops_run_again_after_retry(harness: SchedulerHarness, call_wor
         harness.advance(seconds=2)
 
 
+@pytest.mark.slow
 def test_failure_stops_run_with_thousands_of_active_tasks(harness: SchedulerHarness) -> None:
     caller = FakeWorker("call-a", slots=3_000)
     harness.add_workers(caller)

@@ -297,6 +297,7 @@ def test_lost_output_of_an_uncached_task_fails_its_reader_with_what_to_rerun(har
     assert (harness.rerun("make").complete(), harness.state) == (["make", "use"], "succeeded")
 
 
+@pytest.mark.slow
 def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     harness.failing = {"align[A]"}
@@ -308,6 +309,7 @@ def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
+@pytest.mark.slow
 def test_a_run_that_is_cancelled_while_it_recreates_a_file_can_be_resumed(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     harness.begin(chain(sort=EDITED)).complete(
@@ -320,6 +322,7 @@ def test_a_run_that_is_cancelled_while_it_recreates_a_file_can_be_resumed(harnes
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
+@pytest.mark.slow
 def test_cache_hits_run_again_if_the_producer_is_not_deterministic(harness: Pipelines) -> None:
     harness.random = {"align"}
     harness.begin(chain()).complete()

@@ -165,6 +165,7 @@ async def test_hanging_round_ends_session(monkeypatch: pytest.MonkeyPatch) -> No
             await make_tick_loop(_Store(buffer), buffer, updates).run(asyncio.Event())
 
 
+@pytest.mark.slow
 async def test_many_rows_that_fail_ticks_are_quarantined_one_by_one() -> None:
     buffer, updates, until = _FakeInputBuffer(), asyncio.Event(), asyncio.Event()
     left = list(range(2_000))

@@ -195,6 +195,7 @@ async def test_output_after_call_has_ended_is_discarded(call: Caller) -> None:
     assert call.printed == []
 
 
+@pytest.mark.slow
 async def test_closed_stdout_and_pending_alarm_do_not_affect_next_call(call: Caller) -> None:
     await call("closes")
     assert await call("alarm") == 0
@@ -239,6 +240,7 @@ async def test_exit_is_detected_even_if_forked_child_survives(call: Caller) -> N
             await call("forks_and_exits")
 
 
+@pytest.mark.slow
 async def test_process_that_died_while_idle_is_replaced(call: Caller) -> None:
     first = await call("pid")
     os.kill(first, signal.SIGKILL)
@@ -258,12 +260,14 @@ async def test_cancel_kills_process_and_its_descendants(call: Caller, function: 
         await wait_until(lambda pid=pid: not _is_alive(pid))
 
 
+@pytest.mark.slow
 async def test_process_with_high_memory_use_is_not_reused(call: Caller) -> None:
     first = await call("pid")
     await call("grows")
     assert await call("pid") != first
 
 
+@pytest.mark.slow
 def test_subprocess_exits_when_worker_is_killed(tmp_path: Path) -> None:
     (tmp_path / "apart_app.py").write_text(APP)
     file = tmp_path / "pids"

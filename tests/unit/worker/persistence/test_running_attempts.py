@@ -118,7 +118,7 @@ def test_truncated_entry_is_ignored(entry: bytes) -> None:
     assert open_over(memory).interrupted == []
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_entries_survive_abrupt_process_exit(tmp_path: Path) -> None:
     script = f"""
 import os, sys

@@ -367,6 +367,7 @@ def test_pep_508_requirements_are_accepted(requirement):
 CALL = {"call": {"function": "a.b"}}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "make",
     [
@@ -396,6 +397,7 @@ def test_planning_time_is_linear_in_workflow_size(make):
     assert not is_superlinear(read, *definitions, min_measurable_s=0.01)
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("comparison", "p", "q"),
@@ -410,7 +412,7 @@ def test_template_comparison_work_is_limited(comparison, p, q):
         WorkflowDefinition.parse(definition).plan({}, run=RUN)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_large_parameter_used_in_many_tasks_is_rejected():
     tasks = {f"t{i}": {"call": {"function": "a.b", "args": {"x": "{{ params.p }}"}}} for i in range(400)}
 
@@ -449,7 +451,7 @@ def test_long_dependency_chain_is_accepted():
     assert plan(tasks).tasks[0].needs == (1,)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "task",
     [

@@ -89,7 +89,7 @@ def test_concurrent_map_items_need_distinct_outputs() -> None:
     assert "{{ n }}" in problems({**chain, "b": writes("b", needs=[{"task": "a", "each": True}])})[0]
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_large_workflow_is_analyzed_quickly() -> None:
     chain = {f"t{n}": writes("x", needs=[f"t{n - 1}"] if n else []) for n in range(3_000)}
     assert not problems(chain)

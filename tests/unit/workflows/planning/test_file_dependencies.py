@@ -224,7 +224,7 @@ def test_edge_exists_whenever_some_item_reads_a_written_file(
     assert found == is_real if all(are_known) else found >= is_real
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("directory", ["out", "<params.p>"])
 def test_time_grows_linearly_with_the_number_of_tasks(directory: str) -> None:
     def parse(number: int) -> None:

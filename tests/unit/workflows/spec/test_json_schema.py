@@ -155,6 +155,7 @@ def test_every_example_matches_schema(name):
     VALIDATOR.validate(EXAMPLES[name])
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(("example", "path"), list_distinct_fields())
 def test_schema_accepts_every_value_that_parser_accepts_and_no_misspelled_field(example, path):
