@@ -25,7 +25,7 @@ from warrener.db.rows.tasks import EndedAttemptRow
 from warrener.db.tables import maps, run_annotations
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 
-pytestmark = [pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True), pytest.mark.new_database]
+pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 FAILED, SUCCEEDED = TaskState.FAILED, TaskState.SUCCEEDED
 
 
@@ -191,6 +191,7 @@ async def test_stats_fold_items_and_time_only_executed_successes(store: Store, m
     assert (stats.runs, stats.is_complete) == (1, False)
 
 
+@pytest.mark.new_database
 async def test_no_query_reads_a_whole_table(store: Store) -> None:
     run = make_run_row(state="failed", finished_at=NOW, tasks=1)
     await insert_runs(store, run)
