@@ -53,6 +53,7 @@ async def scale_to(driver: ScalingGroupDriver, count: int) -> None:
     await wait_until(reached)
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 async def test_group_scales_to_requested_size(make_driver: DriverFactory) -> None:
     driver = make_driver()

@@ -66,6 +66,7 @@ def run_as_deployed(client: Client, workflow: Any, params: dict[str, Any]) -> An
     return load_run_result(client, run.id)
 
 
+@pytest.mark.slow
 def test_script_runs_a_workflow_without_a_server(tmp_path: Path) -> None:
     assert len([line for line in CHAIN.splitlines() if line]) <= 15
     terminal = Terminal.create(tmp_path)

@@ -299,6 +299,7 @@ async def test_alerts_are_held_during_mail_server_outage_and_sent_once(
             assert mail["Subject"] == "[warrener] 2 hosts failed"
 
 
+@pytest.mark.slow
 async def test_rejected_login_is_recorded_and_email_is_retried(
     testbed: AlertingTestbed, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
@@ -314,6 +315,7 @@ async def test_rejected_login_is_recorded_and_email_is_retried(
                 await server.wait_for_mails(1)
 
 
+@pytest.mark.slow
 async def test_greylisted_email_is_retried_and_rejected_recipient_blocks_no_others(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
@@ -368,6 +370,7 @@ class FlakyStore(SqlStore):
         return await super().read(work)
 
 
+@pytest.mark.slow
 async def test_database_outage_and_recovery_are_emailed_without_database(
     testbed: AlertingTestbed, server: MailServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,7 @@ from tests.support.gateway import WORKFLOW
 from warrener import AsyncClient, Client, ClientClosedError, InvalidWorkflowError
 
 
+@pytest.mark.slow
 async def test_allow_header_lists_every_method_of_path(raw: httpx.AsyncClient) -> None:
     documented = defaultdict(set)
     for path, operations in (await raw.get("/api/v1/openapi.json")).json()["paths"].items():
@@ -32,6 +33,7 @@ async def test_head_is_get_without_body(raw: httpx.AsyncClient, path: str) -> No
     assert head.headers["content-length"] == get.headers["content-length"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cursor", ["zzz", "", "\0", "z" * 17, "u" * 16])
 async def test_malformed_page_cursor_is_rejected(raw: httpx.AsyncClient, cursor: str) -> None:
     response = await raw.get("/api/v1/runs", params={"before": cursor})

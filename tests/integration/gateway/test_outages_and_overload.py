@@ -68,6 +68,7 @@ async def test_submissions_beyond_backlog_are_rejected_with_retry_after(tmp_path
         assert len((await client.list_runs()).runs) == 3
 
 
+@pytest.mark.slow
 async def test_client_submitting_in_loop_backs_off_until_backlog_drains(tmp_path: Path, store: Store) -> None:
     settings = make_settings(tmp_path, backlog=5)
     pauses_s: list[float] = []

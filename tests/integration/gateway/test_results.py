@@ -61,6 +61,7 @@ async def test_response_is_empty_if_no_run_finishes_in_time(client: AsyncClient,
         assert (await raw.post("/api/v1/runs/results", json={"runs": [run.id, run.id], "wait": wait})).json() == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("body", [{"runs": []}, {"runs": ["../x"]}, {"runs": ["0" * 16], "wait": 61}, {"run": "x"}])
 async def test_invalid_results_request_is_rejected(raw: httpx.AsyncClient, body: dict[str, object]) -> None:
     assert (await raw.post("/api/v1/runs/results", json=body)).status_code == 422

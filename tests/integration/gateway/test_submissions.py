@@ -140,6 +140,7 @@ async def test_yaml_text_is_accepted_and_errors_have_line_numbers(raw: httpx.Asy
     assert "workflow:4" in answer.json()["problems"][-1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "status", "message"),
     [

@@ -58,6 +58,7 @@ def check(top: Path, script: str, inputs: list[str]) -> InputReport:
     return InputChecker(job).check({*parse_trace((top / ".trace").read_text().splitlines(), str(directory))})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("script", "expected"), [
     ("test -e conf.ini; test -e absent", ["conf.ini"]),
     ("$PY -c 'import sqlite3; sqlite3.connect(\"conf.ini\")'", ["conf.ini"]),

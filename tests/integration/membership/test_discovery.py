@@ -154,6 +154,7 @@ async def test_service_discovers_installation_and_ignores_forged_replies(tmp_pat
         await asyncio.wait(tasks)
 
 
+@pytest.mark.slow
 @pytest.mark.serf
 async def test_doctor_checks_discovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     here = f"127.0.0.1:{find_free_port()}"

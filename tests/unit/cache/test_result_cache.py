@@ -77,6 +77,7 @@ def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
     return events_harness.start_run({"a": {**cached, "group": "g"}, "holder": call(group="g")}, top=top)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("obstacle", ["max_parallel", "group", "limit", "worker", "retry", "pause"])
 def test_follower_takes_over_from_blocked_leader(events_harness: EventsHarness, obstacle: str) -> None:
     leader, follower = blocked_leader(events_harness, obstacle), submit_cached(events_harness)
@@ -221,6 +222,7 @@ def square_all(events_harness: EventsHarness, tasks: Any, top: Any = None) -> li
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("shape", ["map", "wide map", "chain", "sub-workflows", "chain of sub-workflows", "nested"])
 def test_explicit_key_is_specific_to_item_value(events_harness: EventsHarness, shape: str) -> None:

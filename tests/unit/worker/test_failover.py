@@ -83,6 +83,7 @@ async def test_standby_waits_for_active_worker_and_role_is_free_immediately_afte
             pass
 
 
+@pytest.mark.slow
 async def test_disconnected_worker_loses_lease_before_standby_takes_over(tmp_path: Path) -> None:
     lease_dir, lost = CuttableFailoverStore(tmp_path / "hpc"), []
     first = make_failover(lease_dir)
@@ -166,6 +167,7 @@ def test_unreadable_record_does_not_count_as_exited(tmp_path: Path) -> None:
     assert not WorkerFailoverLeaseRecord(token=-1).has_exited
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("args", ["", '{"token": 1, "lease_s": 99999}'])
 async def test_files_planted_by_job_do_not_prevent_becoming_active(args: str, tmp_path: Path) -> None:
     directory = tmp_path / "hpc"

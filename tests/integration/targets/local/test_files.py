@@ -45,6 +45,7 @@ TRAPS = {
 class TestJobTampering:
     """A job is not given the path of its attempt directory, but it runs as the same user and can find it."""
 
+    @pytest.mark.sampled
     @pytest.mark.parametrize("trap", TRAPS)
     async def test_replaced_files_do_not_block_worker(self, target, job, tmp_path, trap):
         names = " ".join(FILES)
@@ -82,6 +83,7 @@ class TestJobTampering:
 
 
 class TestDamagedFiles:
+    @pytest.mark.sampled
     @pytest.mark.parametrize("name", ["lease", "spec", "runner"])
     @pytest.mark.parametrize("content", [b"", b"garbage", b"\xff\xfe\0", None])
     async def test_damaged_attempt_does_not_hide_other_attempts(self, target, job, tmp_path, name, content):

@@ -55,6 +55,7 @@ async def test_consecutive_jobs_share_runner_without_leaking_descriptors(target,
     assert len(seen) == 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("script", "fields"),
     [

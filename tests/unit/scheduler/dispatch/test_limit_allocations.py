@@ -160,6 +160,7 @@ class SharedLimitModel:
             limits.demands.clear()
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     "seed", sorted({411, 691, 9980, *sample(range(int(os.environ.get("TEST_LIMITS", "1000"))), case_count(25))})

@@ -176,6 +176,7 @@ class LimitFaultScenario:
         )
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_LIMITS", "200"))), case_count(20)))
 def test_no_limit_is_exceeded_or_leaked_under_random_faults(seed: int) -> None:

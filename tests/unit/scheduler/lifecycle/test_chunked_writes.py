@@ -118,6 +118,7 @@ COMMANDS: list[tuple[CommandAction, dict[str, Any]]] = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("seed", sample(range(400), case_count(40)))
 def test_reopening_in_chunks_matches_reopening_in_one_tick(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

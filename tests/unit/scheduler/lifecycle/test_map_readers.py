@@ -167,6 +167,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.finish_and_assert_succeeded("each[c]")
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("make", "description"),

@@ -387,6 +387,7 @@ def test_held_back_occurrences_are_shown_and_recorded_on_redeploy(
     assert schedules_harness.format_history() == [f"12:0{n} {result}" for n, result in enumerate(results)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("new_schedule", [{"cron": "0 0 * * *", "misfire": "all"}, None])
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_dropped_occurrences_are_recorded_after_many_unobserved_deploys(

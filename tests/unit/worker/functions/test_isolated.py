@@ -211,6 +211,7 @@ async def test_function_reports_progress_and_reads_progress_of_last_attempt(call
     assert list(await call(function, progress="0.2500 epoch 1")) == [0.25, "epoch 1"]
 
 
+@pytest.mark.slow
 async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
     for function, code, text in (
         ("exits", 3, "exit code 3"), ("crashes", 139, "SIGSEGV"), ("is_killed", 137, "out of memory"),
