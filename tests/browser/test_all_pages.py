@@ -23,8 +23,8 @@ from warrener import Client
 
 pytestmark = [pytest.mark.nginx, pytest.mark.timeout(3600)]
 
-NOT_LINKED = {"/live", "/login", "/login/oidc", "/login/oidc/callback"}
-"""The routes that no page links to. Scripts request the first, and the others belong to a login."""
+NOT_LINKED = {"/runs/{run}/image", "/live", "/login", "/login/oidc", "/login/oidc/callback"}
+"""The sample data has no image, only scripts request `/live`, and the other routes belong to a login."""
 HOSTILE_MARKER = "<x-hostile"
 
 
@@ -61,7 +61,7 @@ def crawled(sample_server: SampleServer, tmp_path_factory: pytest.TempPathFactor
     ):
         http.headers["Cookie"] = post_login_code(client.create_login_url())
         # The sidebar has these pages only in a shared installation.
-        start = ["/", "/projects", "/tokens", "/audit", *(f"/runs/{run}" for run in runs.values())]
+        start = ["/", "/projects", "/tokens", "/secrets", "/audit", *(f"/runs/{run}" for run in runs.values())]
         hostile = [runs["hostile"], runs["hostile-running"]]
         return CrawlResult(base_url, crawl(http, base_url, start, runs=[*runs.values()], exhaustive=hostile))
 

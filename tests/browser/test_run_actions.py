@@ -194,7 +194,7 @@ async def test_keyboard(page: Page, ui_server: UiServer):
     await press("j", "Enter")
     await page.wait_for_url(f"**/runs/{older}")
     await press("]")
-    await page.wait_for_url("**view=timeline")
+    await page.wait_for_url("**view=results")
     await press("u")
     await page.wait_for_url("**/workflows/release")
     await press("g", "r")

@@ -90,8 +90,8 @@ _DOCS_PICTURES: dict[str, tuple[Literal["light", "dark"], int]] = {
 }
 """The pages that the documentation shows, each with its theme and its height in pixels."""
 _EXAMPLE_PICTURES = {
-    "results": ("variant-calling", "./prepare.py && warrener run variants.yaml", "", 1010),
-    "grid": ("variant-calling", "sed -i 1,4d data/P1T_L2_2.fq && ! warrener run variants.yaml", "?view=grid", 790),
+    "results": ("variant-calling", "./prepare.py && warrener run variants.yaml", "", 950),
+    "grid": ("variant-calling", "sed -i 1,4d data/P1T_L2_2.fq && ! warrener run variants.yaml", "?view=grid", 715),
     "map": ("parameter-sweep", "warrener run sweep.py", "?view=results&sort=-result", 660),
 }
 """The pictures of the examples, each with its directory, its command, the view of its run, and its height."""

@@ -130,3 +130,9 @@ def test_edges_keep_conditions_and_lead_to_finally_tasks() -> None:
     a, b, c, d = to_groupable_tasks({"a": [], "b": ["a"], "c": ["a"], "d": []})
     tasks = [a, b, c._replace(conditions={0: ON_FAILED}), d._replace(policy=TaskPolicy(is_finally=True))]
     assert group_tasks(tasks).edges == ((0, 1, ON_SUCCEEDED), (0, 2, ON_FAILED), (1, 3, ON_FINALLY), (2, 3, ON_FINALLY))
+
+
+def test_implied_edge_is_hidden_unless_it_handles_a_failure() -> None:
+    tasks = [GroupableTask(n, name, "job", TaskPolicy(), False, range(n), {}) for n, name in enumerate("abcd")]
+    tasks[3] = tasks[3]._replace(conditions={0: ON_FAILED})
+    assert [edge[:2] for edge in group_tasks(tasks).edges] == [(0, 1), (0, 3), (1, 2), (2, 3)]

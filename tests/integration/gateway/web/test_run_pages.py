@@ -519,3 +519,12 @@ async def test_grid_of_thousands_of_samples_has_small_pages_with_failures_first(
     assert len({*list_texts(first, ".grid tbody th"), *list_texts(second, ".grid tbody th")}) == 100
     assert [bool(page.select(".grid tr:first-child .state-failed")) for page in (first, second)] == [True, False]
     assert len(gzip.compress(first.encode())) < 25_000
+
+
+async def test_failure_shows_the_users_frame_above_a_deep_library(ui_server: UiServer):
+    log = '  File "etl.py", line 3\n' + '  File "/env/site-packages/a.py", line 1\n    f()\n' * 20 + "KeyError"
+    task = {"argv": ["sh", "-c", 'echo "$0"; exit 1', log]}
+    run = (await ui_server.client.submit({"workflow": "w", "tasks": {"t": task}})).id
+    await wait_for_run(ui_server.client, run, "failed")
+    (box,) = (await ui_server.fetch(f"/runs/{run}")).select("#run-notices pre")
+    assert box.text.splitlines() == ['  File "etl.py", line 3', "  … frames in libraries …", "KeyError"]

@@ -250,7 +250,14 @@ async def _load_view(  # noqa: PLR0911 - one case for each view
     run, base_path = RunId(graph.run), get_base_path(request)
     match selection.view:
         case "graph":
-            return {"chart": render_graph(graph, base_path)}
+            # The published files stand for the task that has copied them.
+            hidden = {
+                one.name for one in graph.groups if one.task == PUBLISH_TASK_NAME and one.state == TaskState.SUCCEEDED
+            }
+            groups = [group for group in graph.groups if group.name not in hidden]
+            edges = [edge for edge in graph.edges if hidden.isdisjoint((edge.upstream, edge.downstream))]
+            shown = graph.model_copy(update={"groups": groups, "edges": edges}) if groups else graph
+            return {"chart": render_graph(shown, base_path)}
         case "timeline":
             zoom = parse_query(run_graphs.TimelineRequest, _read_query(request, "group", "from_s", "to_s"))
             is_deferred = _is_timeline_deferred(request, gateway, graph, zoom.group)
