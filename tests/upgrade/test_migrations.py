@@ -25,7 +25,7 @@ from warrener_services.cli.backup import create_backup, restore_backup, verify_b
 
 REVISION = migrations.get_newest_revision()
 NEXT_MIGRATION = """
-ALTER TABLE runs ADD COLUMN colour TEXT;  -- Neither this; nor the next string ends a statement.
+ALTER TABLE runs ADD COLUMN added_by_test TEXT;  -- Neither this; nor the next string ends a statement.
 UPDATE runs SET key = key || '; 100% :migrated';
 """
 UNCHANGED, MIGRATED = [(REVISION, "kept")], [(REVISION + 1, "kept; 100% :migrated")]
