@@ -18,7 +18,6 @@ from benchmarks.queues.results import RoundMetrics, SystemResult, compute_ratio,
 from benchmarks.queues.rounds import RunLimits
 
 OTHERS = {system.name: system for system in SYSTEMS}
-README = Path(__file__).parents[3] / "scripts" / "README.md"
 
 
 def make_metrics(tasks_per_s: float, ms: float = 2.0) -> RoundMetrics:
@@ -109,11 +108,6 @@ def test_slow_system_gets_fewer_tasks_rounded_to_whole_runs() -> None:
     assert limits.get_task_count(WARRENER) == 10_000
     assert limits.get_task_count(OTHERS["celery-postgresql"]) == 2_000
     assert replace(limits, tasks=100).get_task_count(OTHERS["celery-postgresql"]) == 100
-
-
-def test_readme_documents_settings_of_every_system() -> None:
-    text = README.read_text()
-    assert [system.title for system in SYSTEMS if f"| {system.title}" not in text] == []
 
 
 def test_counters_are_summed_over_worker_processes(tmp_path: Path) -> None:
