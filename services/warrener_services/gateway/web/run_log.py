@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Literal, NamedTuple
 
+from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import RunId
 from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener_services.gateway.context import GatewayContext
@@ -58,7 +59,7 @@ def _iter_lines(chunks: Sequence[LogChunkRow], first: int) -> Iterator[LogLine]:
     for index, chunk in enumerate(chunks, first):
         level: Level = ""
         for number, line in enumerate(chunk.text.split("\n")):
-            if text := line.rstrip().rpartition("\r")[2]:
+            if text := strip_control_characters(line.rstrip().rpartition("\r")[2]):
                 inherited = level if text[0].isspace() else ""  # This covers the frames of a traceback.
                 level = next((name for name, pattern in _PATTERNS.items() if pattern.search(text)), inherited)
                 yield LogLine((index, number), chunk, level, text)
