@@ -186,4 +186,6 @@ def redact_param(name: str, text: str) -> str:
     """Redact the text of a parameter's value, or all of it if its name suggests a secret. A reference is not secret."""
     if is_secret_reference(text):
         return text
+    if re.fullmatch(r"[0-9]{1,9}(?:\.[0-9]+)?", text):  # It is a count or a rate, as for `max_tokens`.
+        name = re.sub(r"(?i)tokens|token_?count|per_?token", "", name)
     return REDACTED if _SECRET_PARAM_PATTERN.search(name) else redact_for_sharing(text)
