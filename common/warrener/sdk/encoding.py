@@ -28,7 +28,10 @@ VALUES_DIR = ".values"
 CONTENT_FILE = "value"
 """The name of the file in a stored value's directory, unless the value is a file that has its own name."""
 DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
+PREVIEWED_TAGS = frozenset({"stored", "pickle", "npy", "pandas", "polars", "pyarrow"})
 
+_MAX_READABLE_HEX_DIGITS = 3_000
+"""Python refuses to format integers with more than 4,300 decimal digits."""
 _SEQUENCE_TAGS = frozenset({"tuple", "set", "frozenset", "deque"})
 _MAPPING_TAGS = frozenset({"dict", "OrderedDict", "Counter", "defaultdict"})
 _OBJECT_TAGS = frozenset({"dataclass", "namedtuple", "pydantic"})
@@ -89,7 +92,13 @@ def strip_previews(node: Any) -> Any:
         return [strip_previews(item) for item in node]
     if not isinstance(node, dict) or (tag := get_tag(node)) == "data":
         return node
-    return {key: strip_previews(item) for key, item in node.items() if not (tag and key == PREVIEW)}
+    return {key: strip_previews(item) for key, item in node.items() if key != PREVIEW or tag not in PREVIEWED_TAGS}
+
+
+def parse_output(text: str | None) -> Any:
+    """Return a task's stored output as other tasks see it, which is without previews."""
+    output = json.loads(text or "null")
+    return strip_previews(output) if text and f'"{PREVIEW}"' in text else output
 
 
 def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
@@ -139,12 +148,14 @@ def to_readable(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of 
         return f"<a list of {node['length']} items>" if "length" in node else "<a large value>"
     if tag in _TRANSPARENT_TAGS | _SEQUENCE_TAGS | _OBJECT_TAGS | {"float", "result"}:
         return to_readable(node[VALUE])
+    if tag == "int" and len(str(node[VALUE])) > _MAX_READABLE_HEX_DIGITS:
+        return "<a large integer>"
     try:
         if tag not in _MAPPING_TAGS:
             return to_plain(node)
         pairs = to_readable(node[VALUE])
         return pairs if isinstance(pairs, str) else {k if isinstance(k, str) else json.dumps(k): v for k, v in pairs}
-    except (ValueError, TypeError, LookupError, AttributeError):  # Any job can write an output that looks like a tag.
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):  # Any job can forge a tag.
         return f"<{tag}>"
 
 

@@ -1,8 +1,8 @@
 """Describes the tables, arrays and objects in a result, so that the web UI can show them without decoding them.
 
 A preview is the entry `preview` of a tagged value. It has a `title`, and either `columns`, `types` and the first `rows`
-as text, or the `text` of an object. It is no part of the value: `strip_previews` removes it from arguments and cache
-keys.
+as text, or the `text` of an object. It is no part of the value: `strip_previews` removes it before other tasks or
+templates see the result.
 
 Text is omitted instead of being cut off, because the worker recognizes only whole secrets.
 """
@@ -10,34 +10,48 @@ Text is omitted instead of being cut off, because the worker recognizes only who
 from __future__ import annotations
 
 import json
+import signal
 from contextlib import suppress
 from typing import Any
 
-from warrener.sdk.arrays import FORMATS
-from warrener.sdk.encoding import PREVIEW, VALUE, get_tag
+from warrener.sdk.encoding import PREVIEW, PREVIEWED_TAGS, VALUE, get_tag
 
 _MAX_ROWS, _MAX_COLUMNS, _MAX_CELL_CHARS = 10, 20, 200
 _MAX_PARTS = 20
 """How many items of a container are examined."""
+_MAX_CPU_S = 1.0
+"""The `repr` of objects that refer to each other can take exponential time."""
 
 
-def add_previews(node: Any, value: Any, max_bytes: int = 8 * 1024) -> int:
-    """Add previews of at most `max_bytes` in total to the encoded form of a value, and return the unused bytes."""
+def add_previews(node: Any, value: Any, max_bytes: int = 8 * 1024) -> None:
+    """Add previews of at most `max_bytes` in total to the encoded form of a value. This needs the main thread."""
+    with suppress(BaseException):  # Neither the timer nor a panic in Polars raises an `Exception`.
+        previous = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+        try:
+            signal.setitimer(signal.ITIMER_VIRTUAL, _MAX_CPU_S)
+            _add_to_parts(node, value, max_bytes)
+        finally:
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            signal.signal(signal.SIGVTALRM, previous)
+
+
+def _add_to_parts(node: Any, value: Any, max_bytes: int) -> int:
+    """Add the previews, and return the unused bytes."""
     tag = get_tag(node)
     with suppress(Exception):  # The value's classes can raise anything, which must not fail its task.
-        if tag == "stored" or tag in (*FORMATS, "pickle"):
+        if tag in PREVIEWED_TAGS:
             preview = _describe(value)
             while (size_bytes := len(json.dumps(preview))) > max_bytes:
                 preview["rows"].pop()
             node[PREVIEW] = preview
             return max_bytes - size_bytes
         inner = node[VALUE] if tag else node
-        if tag == "dict":
+        if tag and isinstance(value, dict):
             inner, value = [item for _, item in inner], [*value.values()]
         if isinstance(inner, (dict, list)) and tag != "file":
             for key in [*inner][:_MAX_PARTS] if isinstance(inner, dict) else range(len(inner))[:_MAX_PARTS]:
                 part = getattr(value, key) if tag and isinstance(key, str) else value[key]
-                max_bytes = add_previews(inner[key], part, max_bytes)
+                max_bytes = _add_to_parts(inner[key], part, max_bytes)
     return max_bytes
 
 
@@ -66,6 +80,7 @@ def _read_head(value: Any, package: str) -> list[Any]:
         return [[*head.columns], [*head.dtypes], *head.itertuples(index=False, name=None)]
     head = value[:_MAX_ROWS]
     if package == "polars":
+        head = head.to_frame() if len(head.shape) == 1 else head
         return [head.columns, head.dtypes, *head.rows()]
     if package == "pyarrow":
         return [head.column_names, head.schema.types, *([*row.values()] for row in head.to_pylist())]
@@ -78,5 +93,8 @@ def _read_head(value: Any, package: str) -> list[Any]:
 
 
 def _format_cell(value: Any) -> str:
+    if isinstance(value, (bytes, bytearray, list, tuple, dict, set)) and len(value) > _MAX_CELL_CHARS:
+        return f"<{type(value).__name__} of length {len(value):,}>"  # Its text could exhaust the job's memory.
     text = f"{value:.10g}" if isinstance(value, float) else str(value)
-    return text if len(text) <= _MAX_CELL_CHARS and text.isprintable() else f"<{len(text):,} characters>"
+    is_whole = isinstance(value, str) or "..." not in text
+    return text if is_whole and len(text) <= _MAX_CELL_CHARS and text.isprintable() else f"<{len(text):,} characters>"

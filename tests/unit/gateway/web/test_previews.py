@@ -6,8 +6,10 @@ import gzip
 import json
 import pickle
 from base64 import b64encode
+from collections import defaultdict
 from fractions import Fraction
 from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +20,7 @@ from warrener.sdk.previews import add_previews
 from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore
 from warrener.targets.redaction import SecretRedactor
+from warrener_services.gateway.web.formatting import format_param
 from warrener_services.gateway.web.previews import Preview, preview_file, preview_value
 
 
@@ -73,6 +76,35 @@ def test_table_in_a_result_has_its_types_and_first_rows(module: str, name: str) 
 
 def test_object_is_described_by_its_job() -> None:
     assert [(one.title, one.text) for one in preview_value(encode(Fraction(1, 3)))] == [("Fraction", "Fraction(1, 3)")]
+
+
+def test_preview_adds_no_keys_to_a_defaultdict() -> None:
+    groups = defaultdict(list, a=[Fraction(1, 3)])
+    assert preview_value(encode(groups))[-1].text == "Fraction(1, 3)"
+    assert [*groups] == ["a"]
+
+
+def test_endless_repr_is_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener.sdk.previews._MAX_CPU_S", 0.01)
+    nodes: list[SimpleNamespace] = [SimpleNamespace() for _ in range(20)]
+    for node in nodes:
+        node.neighbours = [*nodes]
+    assert "preview" not in encode(nodes[0])
+
+
+def test_large_cell_is_not_formatted() -> None:
+    assert preview_value(encode([bytes(900)] * 99))[0].rows[0] == ["<bytes of length 900>"]
+
+
+def test_integer_that_python_cannot_format_is_described() -> None:
+    assert preview_value(encode(10**5_000)) == [Preview(text='"<a large integer>"')]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "shown"), [("max_tokens", 512, "512"), ("tokens", "a1,b2", "***"), ("token", 123456, "***")]
+)
+def test_number_of_tokens_is_no_secret(name: str, value: Any, shown: str) -> None:
+    assert format_param(value, name, 40) == shown
 
 
 def test_preview_with_a_secret_is_dropped_without_failing_the_task() -> None:
