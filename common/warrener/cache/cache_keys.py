@@ -17,7 +17,6 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
-from warrener.sdk.encoding import strip_previews
 from warrener.workflows.planning.job_templates import describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
@@ -195,8 +194,6 @@ def _get_relevant_value(field: str, value: Json) -> Json:
     """Return the value of a spec's field without the details that differ between hosts."""
     if field == "environment":
         return value["digest"]
-    if field == "kwargs":
-        return strip_previews(value)
     return value.partition(":")[2] if field == "python" else value
 
 

@@ -53,6 +53,7 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
+from warrener.sdk.encoding import parse_output
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -230,8 +231,7 @@ async def predict_tasks(
     await _RunPredictor(dry_run, definition, plan).predict()
     has_calls = any(task.policy.is_call for task in plan.tasks)
     return [
-        DryRunTaskView.from_row(one, output=json.loads(one.output or "null") if has_calls else None)
-        for one in dry_run.listed
+        DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in dry_run.listed
     ]
 
 
@@ -477,10 +477,10 @@ class _RunPredictor:
             if (unknown := next((item for item in done if item.output is None), None)) is not None:
                 pending[name] = unknown
             elif outcome.items is not None:
-                outputs = [json.loads(item.output or "null") for item in outcome.predictions]
+                outputs = [parse_output(item.output) for item in outcome.predictions]
                 results[name] |= {"output": outputs, "states": [item.state for item in outcome.predictions]}
             elif done:
-                results[name]["output"] = json.loads(done[0].output or "null")
+                results[name]["output"] = parse_output(done[0].output)
         return results, pending
 
     async def _list_items(

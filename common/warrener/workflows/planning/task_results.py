@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import TaskState
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.sdk.encoding import PREVIEW, parse_output
 from warrener.workflows.planning.plan import MAX_SPEC_BYTES
 from warrener.workflows.planning.unresolved_spec import TaskResults
 from warrener.workflows.templates.filters import TemplateCostBudget
@@ -23,6 +24,9 @@ _NO_TASKS: Mapping[TaskRef, TaskRow] = {}
 _NO_MAPS: Mapping[TaskRef, MapTaskRow] = {}
 _MAX_MAP_OUTPUT_BYTES = 4 * MAX_SPEC_BYTES
 """The maximum size of a map's output in its own row. It allows for commas and escapes around the items."""
+PREVIEW_ALLOWANCE = 8
+"""Outputs of up to this multiple of a size limit are read, because their previews do not count against it."""
+_ITEM_PREVIEW_BYTES = 1024
 _PAGE_ITEMS = 1_000
 _BYTE_COST = 20
 """The cost of reading one byte of output, in `TemplateCostBudget` units."""
@@ -79,7 +83,7 @@ def _build_task_result(
     eval_budget.cost += _BYTE_COST * length
     if length > _MAX_MAP_OUTPUT_BYTES:
         raise _build_too_long_error(f"the items of '{name}'", length)
-    value = None if output is None else json.loads(output)
+    value = parse_output(output)
     # The task may be a map without item rows, because its list was empty or its output was set manually or copied from
     # an earlier run.
     states = {"states": [state.value] * len(value)} if isinstance(value, list) else {}
@@ -100,20 +104,22 @@ def _build_map_result(  # noqa: PLR0917 - the map and the sources of its items
     """
     length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.created))
     eval_budget.cost += _BYTE_COST * length
-    _check_length(name, row.created, length)
+    with_previews = MAX_SPEC_BYTES + row.created * _ITEM_PREVIEW_BYTES
+    _check_length(name, row.created, length, min(with_previews, PREVIEW_ALLOWANCE * MAX_SPEC_BYTES))
     items = range(row.first, row.first + row.created)
     results = {n: (state, output) for n, state, output in tx.maps.list_item_results(row)}
     results |= {
         task.n: (task.state, task.output) for task in dirty_tasks.values() if task.run == row.run and task.n in items
     }
     outputs = [output if state is TaskState.SUCCEEDED and output else "null" for state, output in results.values()]
-    _check_length(name, len(outputs), sum(map(len, outputs)))
+    outputs = [dump_json(parse_output(output)) if f'"{PREVIEW}"' in output else output for output in outputs]
+    _check_length(name, len(outputs), sum(map(len, outputs)), MAX_SPEC_BYTES)
     states = [state.value for state, _ in results.values()]
     return {"state": state.value, "output": json.loads(f"[{','.join(outputs)}]"), "states": states}
 
 
-def _check_length(name: str, items: int, length: int) -> None:
-    if length > MAX_SPEC_BYTES:
+def _check_length(name: str, items: int, length: int, maximum: int) -> None:
+    if length > maximum:
         raise _build_too_long_error(f"the {items:,} items of '{name}'", length)
 
 

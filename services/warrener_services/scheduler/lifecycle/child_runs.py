@@ -21,6 +21,7 @@ from warrener.scheduling.retries import compute_retry_delay
 from warrener.workflows.planning.definition import MAX_TOTAL_TASKS, WorkflowDefinition
 from warrener.workflows.planning.generated_tasks import is_extension_of
 from warrener.workflows.planning.run_admission import SubmissionPlanner, build_run_row, get_run_context
+from warrener.workflows.planning.task_results import PREVIEW_ALLOWANCE
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan
@@ -274,7 +275,7 @@ def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
 
 def _collect_child_outputs(tick: Tick, child: RunRow) -> str:
     """Return JSON with a child run's ID and its task outputs by name. The outputs are omitted if they are too large."""
-    if tick.tx.tasks.get_output_length(child.id) > MAX_OUTPUT_BYTES:
+    if tick.tx.tasks.get_output_length(child.id) > PREVIEW_ALLOWANCE * MAX_OUTPUT_BYTES:
         return dump_json({"run": child.id})  # Avoid loading the outputs at all.
     rows = {row.ref: row for row in tick.tx.tasks.list_by_run(child.id, collapse_maps=True)}
     rows |= {row.ref: row for row in tick.tasks.finished if row.run == child.id and row.parent is None}

@@ -20,6 +20,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import DriverState
+from warrener.sdk.encoding import parse_output
 from warrener_services.scheduler.lifecycle.helper_tasks import load_task
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -69,7 +70,7 @@ def record_call_end(tick: Tick, row: TaskRow) -> TaskRow | None:
     if row.state is TaskState.SUCCEEDED:
         is_reused = TaskFlag.CACHE_HIT in row.flags
         files = parse_task_files(row.files)
-        end |= {"output": json.loads(row.output or "null"), "manifest": files.outputs}
+        end |= {"output": parse_output(row.output), "manifest": files.outputs}
         end |= {"written": files.written.split("\n")} if files.written else {}
         end |= {"is_reused": True, "is_cached": row.wait_state.cache_key is not None} if is_reused else {}
     else:

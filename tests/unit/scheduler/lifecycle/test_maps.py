@@ -404,6 +404,18 @@ def test_oversized_combined_outputs_fail_consumer_without_being_read(
     assert str(harness.get_task(run, 1).message).startswith("the outputs of the 10 items of 'each' have 540,")
 
 
+def test_previews_do_not_count_against_the_limit_of_combined_outputs(
+    harness: SchedulerHarness, call_worker: FakeWorker
+) -> None:
+    run = start_run(
+        harness, {"each": call(for_each=[*range(10)], **ITEM), "all": call(args={"them": "{{ tasks.each.output }}"})}
+    )
+    output = {"$type": "npy", "value": "x" * 52_000, "preview": {"title": "t" * 900}}
+    for n in range(10):
+        finish_task(harness, call_worker, f"each[{n}]", output=output)
+    assert harness.get_states(run)["all"] is TaskState.DISPATCHED
+
+
 LONG = {"long": "x" * 200_000}
 
 
