@@ -11,6 +11,7 @@ from playwright.async_api import Page, expect
 from tests.support.browser import BrowserProblems, find_axe_violations
 from tests.support.page_scenarios import get_link, get_text, list_texts, wait_for_run
 from tests.support.users import bearer, create_user
+from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 from warrener.db.store import open_store
 
@@ -97,6 +98,8 @@ async def test_python_run_shows_its_result_scores_log_and_source(page: Page, ui_
 async def test_grids_show_where_an_uploaded_sample_failed(page: Page, ui_server: UiServer, tmp_path: Path):
     (tmp_path / "samples.yaml").write_text(PIPELINE)
     (tmp_path / "genome.txt").write_text("ACGT\n")
+    # The job worker's roots decide whether the directory is uploaded.
+    await wait_until(ui_server.client.list_workers, lambda workers: any(one.kind == "job" for one in workers))
     await ui_server.client.deploy(tmp_path / "samples.yaml")
     await page.goto(f"{ui_server.url}/workflows/samples/start")
     run = await start_with_file(page, b"sample,lane\nA,1\nB,1\nB,bad\n")

@@ -144,5 +144,6 @@ def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | 
     if run.parent or (client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by)):
         return None
     view = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
-    uploaded = view.code.get("directory")
+    # A workflow that still has its directory has uploaded only the files of its parameters.
+    uploaded = None if (view.definition or {}).get("directory") else view.code.get("directory")
     return view if uploaded and Path(uploaded).is_relative_to(Path.cwd()) and Path(uploaded).is_dir() else None

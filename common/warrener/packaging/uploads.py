@@ -19,7 +19,15 @@ from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, Task
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.files.digests import DigestCache
-from warrener.files.manifest import FUNCTIONS_DIR, Entry, Manifest, is_inner_path, is_selected, iter_parents
+from warrener.files.manifest import (
+    FUNCTIONS_DIR,
+    PARAM_FILES_DIR,
+    Entry,
+    Manifest,
+    is_inner_path,
+    is_selected,
+    iter_parents,
+)
 from warrener.packaging.source_trees import IGNORE_FILE, list_tree_files
 
 if TYPE_CHECKING:
@@ -201,6 +209,8 @@ def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: 
         if entry.path not in uploaded.entries:
             return entry.path
     for entry in (entry for entry in uploaded if entry.digest and not is_selected(entry.path, FUNCTIONS_DIR)):
+        if is_selected(entry.path, PARAM_FILES_DIR):
+            continue  # It has come from a browser.
         if not (path := directory / entry.path).is_file():
             return entry.path
         [current] = _add_digests([Entry(entry.path, "file", path.stat().st_mode & 0o777, source=str(path.resolve()))])

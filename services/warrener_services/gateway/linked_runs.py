@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from warrener.api.runs import RerunRequest, RunCommandResponse
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
@@ -38,10 +38,16 @@ def _load_driver(tx: Transaction, run: RunId) -> TaskRow | None:
     return next((row for row in tx.tasks.load([TaskRef(run, 0)]).values() if row.policy.is_driver), None)
 
 
-async def start_linked_run(gateway: GatewayContext, prefix: str, request: RerunRequest) -> RunCommandResponse:
+async def start_linked_run(
+    gateway: GatewayContext,
+    prefix: str,
+    request: RerunRequest,
+    keep_files: Callable[[GatewayContext, str, Json, Json, Json], Awaitable[Json]] | None = None,
+) -> RunCommandResponse:
     """Submit a run that continues a finished one, with the same owner and settings.
 
     It gets the tags only if it does the same work, because `warrener run` finds such runs by their tags.
+    `keep_files` adds the files that were uploaded as parameters to an edited workflow.
     """
     old, text = await gateway.read(lambda tx: _load_run_to_continue(tx, prefix))
     driver = await gateway.read(lambda tx: _load_driver(tx, old.id))
@@ -72,7 +78,11 @@ async def start_linked_run(gateway: GatewayContext, prefix: str, request: RerunR
     if is_same_work:
         annotations = await gateway.read(lambda tx: tx.runs.list_annotations(old.id))
         fields |= {"tags": [one.text for one in annotations if one.n], "force": bool(old.force)}
-    submission = await validate_like_run(gateway, old, definition, kept | request.params, **fields)
+    submission = await validate_like_run(gateway, old, definition, params := kept | request.params, **fields)
+    if keep_files and request.workflow is not None:
+        earlier = await asyncio.to_thread(json.loads, text)
+        if with_files := await keep_files(gateway, old.project, earlier, definition, params):
+            submission = await validate_like_run(gateway, old, with_files, params, **fields)
     (row,), caller = submission.rows, current_access.get().caller
     row.continues, row.env_id = old.id, old.env_id  # A local command has just given the old run its own variables.
     row.repeated_tasks = dump_json(request.tasks) if request.tasks else None

@@ -31,6 +31,7 @@ from warrener_services.gateway.queries.runs import (
     get_task,
 )
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
+from warrener_services.gateway.routes.uploads import keep_param_files
 from warrener_services.gateway.run_commands import check_run_state, submit_run_command
 from warrener_services.gateway.submission_admission import (
     check_cluster_account,
@@ -55,7 +56,7 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
     """
     found, changes = await gateway.read(lambda tx: find_run(tx, run)), InputChanges([], "")
     if request.workflow is not None or request.params or await gateway.read(lambda tx: is_python_run(tx, found.id)):
-        return await start_linked_run(gateway, found.id, request)
+        return await start_linked_run(gateway, found.id, request, keep_param_files)
     if request.skip_downstream and not request.tasks:
         raise ConflictError("skip_downstream: requires the names of the tasks to rerun")
     detail: dict[str, Json] = {

@@ -162,9 +162,23 @@ async def attach_param_files(
     await register_manifest(digest, project, gateway)
     # With a directory in `code`, the paths of parameters stay relative, and jobs look for them in the upload.
     code = {"directory": definition.get("directory") or f"/{PARAM_FILES_DIR}", **code, "digest": digest}
-    for body in (definition, *definition.get("workflows", {}).values()):
+    for body in (definition, *(definition.get("workflows") or {}).values()):
         body["code"] = code
     return await asyncio.to_thread(json.dumps, definition), params
+
+
+async def keep_param_files(gateway: GatewayContext, project: str, old: Json, new: Json, params: Json) -> Json:
+    """Return an edited definition with the files of the old one that are still parameters, or None if there is none."""
+    if not old.get("code") or f'"{PARAM_FILES_DIR}/' not in dump_json(params):
+        return None
+    async with gateway.manifest_check_lock:
+        _, manifest = await read_manifest(gateway, project, old["code"]["digest"])
+    files = {
+        name: ParamFile.model_construct(name=path.rpartition("/")[2], digest=entry.digest, size_bytes=entry.size_bytes)
+        for name, path in params.items()
+        if (entry := manifest.entries.get(str(path))) and entry.digest and entry.path.startswith(f"{PARAM_FILES_DIR}/")
+    }
+    return json.loads((await attach_param_files(gateway, files, project, dump_json(new), params))[0]) if files else None
 
 
 class DownloadRequest(RequestModel):
