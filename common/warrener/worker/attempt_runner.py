@@ -18,11 +18,11 @@ from warrener.core.system import get_uptime_s
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.fs.project_roots import current_project
 from warrener.messages.files import FILES_FIELD
-from warrener.messages.reports import AttemptOutcome
+from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome
 from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
-from warrener.worker.executor import CallbackBasedExecutor, TaskExecutor
+from warrener.worker.executor import AssignedAttempt, CallbackBasedExecutor, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report
 
 LINGERING_THREAD_NOTE = (
@@ -31,7 +31,6 @@ LINGERING_THREAD_NOTE = (
 )
 
 _JOB_MARGIN_S = 60.0
-_FILES_BYTES = 250
 
 
 class AttemptRunner:
@@ -97,9 +96,16 @@ class AttemptRunner:
         return True
 
     def _finish(self, attempt: ActiveAttempt) -> None:
-        _finalize(attempt)
-        if attempt.result is not None and FILES_FIELD not in attempt.assignment.dispatch.body:
-            self.outcomes[attempt.result.outcome] += 1
+        assignment, result = attempt.assignment, attempt.result
+        if result is not None:
+            is_exception = result.cause is FailureCause.ERROR and attempt.dispatch.task_kind is TaskKind.CALL
+            if is_exception and (text := results.format_traceback_for_log(result.message)):
+                assignment.log("stderr", text)
+            add_details(result, assignment)
+            if FILES_FIELD not in assignment.dispatch.body:
+                self.outcomes[result.outcome] += 1
+        attempt.finished = True
+        assignment.log = discard_log
 
     async def _execute_to_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
         current_project.set(attempt.dispatch.project)
@@ -189,36 +195,26 @@ def _get_after_timeout_s(body: Mapping[str, Json]) -> float:
     return float(after.get("timeout", DEFAULT_AFTER_TIMEOUT_S)) if isinstance(after, dict) else 0.0
 
 
-def _finalize(attempt: ActiveAttempt) -> None:
-    assignment = attempt.assignment
-    if attempt.result is not None:
-        is_exception = attempt.result.cause is FailureCause.ERROR and attempt.dispatch.task_kind is TaskKind.CALL
-        if is_exception and (text := results.format_traceback_for_log(attempt.result.message)):
-            assignment.log("stderr", text)
-        if assignment.exit_summary:
-            attempt.result = results.add_exit_summary(attempt.result, assignment.exit_summary)
-        if assignment.usage is not None or assignment.progress is not None or assignment.job is not None:
-            attempt.result = results.add_usage(
-                attempt.result, assignment.usage, to_progress_report(assignment.progress), assignment.job
-            )
-        if assignment.files is not None and attempt.result.outcome is AttemptOutcome.SUCCEEDED:
-            attempt.result = attempt.result._replace(
-                files=assignment.files, size_bytes=attempt.result.size_bytes + _FILES_BYTES
-            )
-        if assignment.is_uncacheable:
-            attempt.result = attempt.result._replace(is_uncacheable=True)
-        if assignment.failure_note:
-            attempt.result = results.append_note(attempt.result, assignment.failure_note)
-        if assignment.warning:
-            attempt.result = results.add_warning(attempt.result, assignment.warning)
-        if assignment.partial_output_dir is not None:
-            attempt.result = results.add_partial_output_dir(
-                attempt.result, str(assignment.partial_output_dir), assignment.partial_output_host
-            )
-        if assignment.redact is not None:
-            attempt.result = results.redact_result(attempt.result, assignment.redact)
-    attempt.finished = True
-    attempt.assignment.log = discard_log
+def add_details(result: results.AttemptResult, assignment: AssignedAttempt) -> None:
+    """Add what an executor has recorded in its assignment to a result, and redact secrets from the message."""
+    result.usage, result.job = assignment.usage, assignment.job
+    result.progress = to_progress_report(assignment.progress)
+    result.is_uncacheable = assignment.is_uncacheable
+    if result.outcome is AttemptOutcome.SUCCEEDED:
+        result.files, result.has_warning = assignment.files, bool(assignment.warning)
+        warning = assignment.warning and f"warning: {assignment.warning}"
+        result.message = "; ".join(filter(None, (warning, assignment.exit_summary)))
+    elif result.outcome is AttemptOutcome.FAILED:
+        first, line_end, rest = result.message.partition("\n")
+        notes = filter(None, (assignment.exit_summary, assignment.failure_note))
+        result.message = "; ".join([first, *notes]) + line_end + rest
+        directory = assignment.partial_output_dir
+        if directory is not None and len(str(directory)) <= MAX_PARTIAL_OUTPUT_DIR_CHARS:
+            result.partial_output_dir = str(directory)
+            result.partial_output_host = assignment.partial_output_host or None
+    if assignment.redact is not None:
+        result.message = assignment.redact(result.message)
+    result.message = result.message[: results.MAX_MESSAGE_CHARS]
 
 
 def _has_exceeded_timeout(attempt: ActiveAttempt) -> bool:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import errno
 import json
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from dataclasses import dataclass
 from itertools import dropwhile
 from pathlib import Path
-from typing import NamedTuple
 
 from pydantic_core import from_json
 
@@ -19,7 +19,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.files.base import MissingContentError
 from warrener.messages.files import MAX_MISSING_TASKS, TaskFiles
-from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome, AttemptReport
+from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.messages.usage_and_progress import (
     ProgressReport,
     ResourceUsage,
@@ -43,7 +43,8 @@ _HOST_FAULT_ERRNOS = frozenset(
 """Errors that indicate a problem with the host rather than with the task."""
 
 
-class AttemptResult(NamedTuple):
+@dataclass(slots=True)
+class AttemptResult:
     """The result of an attempt. `to_report` adds the attempt's identity and claim token."""
 
     outcome: AttemptOutcome
@@ -53,8 +54,8 @@ class AttemptResult(NamedTuple):
     exit_code: int | None = None
     seconds: float = 0.0
     blames_host: bool = False
-    size_bytes: int = BASE_REPORT_BYTES
-    """An upper bound on the size of the report as JSON."""
+    output_bytes: int = 0
+    """An upper bound on the size of `output` as JSON."""
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
     job: TargetJobReport | None = None
@@ -64,17 +65,25 @@ class AttemptResult(NamedTuple):
     partial_output_dir: str | None = None
     partial_output_host: str | None = None
 
+    @property
+    def size_bytes(self) -> int:
+        """An upper bound on the size of the report as JSON, where a character may take six bytes."""
+        chars = len(self.message) + len(self.partial_output_dir or "") + len(self.partial_output_host or "")
+        size_bytes = BASE_REPORT_BYTES + self.output_bytes + 6 * chars
+        if self.usage or self.progress or self.job:
+            size_bytes += _USAGE_BYTES + estimate_status_bytes(self.progress, self.job)
+        if self.files is not None:
+            size_bytes += len(json.dumps(self.files))
+        return size_bytes
+
     def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
-        report = AttemptReport(
+        return AttemptReport(
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
             partial_output_dir=self.partial_output_dir, partial_output_host=self.partial_output_host, job=self.job,
-            files=self.files,
+            files=self.files, usage=self.usage, progress=self.progress,
         )  # fmt: skip
-        if self.usage is None and self.progress is None:
-            return report
-        return report.model_copy(update={"usage": self.usage, "progress": self.progress})
 
 
 def build_success(output: Json, seconds: float, max_bytes: int = MAX_OUTPUT_BYTES) -> AttemptResult:
@@ -95,9 +104,7 @@ def build_success(output: Json, seconds: float, max_bytes: int = MAX_OUTPUT_BYTE
     except (TypeError, ValueError, RecursionError) as error:
         message = f"the output is not JSON: {error}; return only strings, numbers, booleans, lists and dicts"
         return build_failure(FailureCause.ERROR, message, seconds)
-    return AttemptResult(
-        AttemptOutcome.SUCCEEDED, output=output, seconds=seconds, size_bytes=BASE_REPORT_BYTES + len(raw)
-    )
+    return AttemptResult(AttemptOutcome.SUCCEEDED, output=output, seconds=seconds, output_bytes=len(raw))
 
 
 def _find_duplicate_json_keys(output: object) -> str:
@@ -124,9 +131,7 @@ def build_failure(cause: FailureCause, message: str, seconds: float, exit_code: 
     text = sanitize_for_storage(message)[:MAX_MESSAGE_CHARS]
     if type(exit_code) is not int or abs(exit_code) > MAX_INT32:
         exit_code = None  # No operating system produces such an exit code.
-    return AttemptResult(
-        AttemptOutcome.FAILED, cause, text, None, exit_code, seconds, size_bytes=BASE_REPORT_BYTES + 6 * len(text)
-    )
+    return AttemptResult(AttemptOutcome.FAILED, cause, text, None, exit_code, seconds)
 
 
 def build_failure_from_error(error: BaseException, seconds: float) -> AttemptResult:
@@ -138,18 +143,20 @@ def build_failure_from_error(error: BaseException, seconds: float) -> AttemptRes
         if isinstance(error, TaskFailedError):
             result = build_failure(error.cause, str(error) or f"failed: {error.cause}", seconds, error.exit_code)
             if isinstance(error, MissingContentError):
-                tasks = error.tasks[:MAX_MISSING_TASKS]
-                return result._replace(output=tasks, size_bytes=result.size_bytes + 11 * len(tasks))
+                result.output = error.tasks[:MAX_MISSING_TASKS]
+                result.output_bytes = 11 * len(result.output)
+                return result
             if error.exception is not None:
-                result = result._replace(output=error.exception, size_bytes=result.size_bytes + MAX_OUTPUT_BYTES)
-            return result._replace(blames_host=error.blames_host or _is_host_fault(error))
-        return build_failure(FailureCause.ERROR, format_exception(error), seconds)._replace(
-            blames_host=_is_host_fault(error)
-        )
+                result.output, result.output_bytes = error.exception, MAX_OUTPUT_BYTES
+            result.blames_host = error.blames_host
+        else:
+            result = build_failure(FailureCause.ERROR, format_exception(error), seconds)
+        result.blames_host |= _is_host_fault(error)
     except BaseException:  # noqa: BLE001 - formatting a user's exception runs user code
         return build_failure(
             FailureCause.ERROR, f"the task raised {type(error).__name__}, which cannot be formatted", seconds
         )
+    return result
 
 
 def format_exception(error: BaseException) -> str:
@@ -218,67 +225,7 @@ def build_late_grant_report(ref: AttemptRef, token: str) -> AttemptReport:
 def build_cancellation(seconds: float, detail: str = "") -> AttemptResult:
     """Return the result of an attempt that was cancelled on request."""
     message = f"cancelled on request; {detail}" if detail else "stopped on request"
-    return AttemptResult(
-        AttemptOutcome.CANCELLED,
-        FailureCause.CANCELLED,
-        message,
-        seconds=seconds,
-        size_bytes=BASE_REPORT_BYTES + len(message),
-    )
-
-
-def add_exit_summary(result: AttemptResult, exits: str) -> AttemptResult:
-    """Add the summary of how the attempt's steps ended to a result's message."""
-    if result.outcome is AttemptOutcome.SUCCEEDED:
-        return result._replace(message=exits, size_bytes=result.size_bytes + 6 * len(exits))
-    return append_note(result, exits)
-
-
-def add_usage(
-    result: AttemptResult,
-    usage: ResourceUsage | None,
-    progress: ProgressReport | None,
-    job: TargetJobReport | None = None,
-) -> AttemptResult:
-    """Add the attempt's resource usage, final progress and job to a result."""
-    size_bytes = result.size_bytes + _USAGE_BYTES + estimate_status_bytes(progress, job)
-    return result._replace(usage=usage, progress=progress, job=job, size_bytes=size_bytes)
-
-
-def append_note(result: AttemptResult, note: str) -> AttemptResult:
-    """Append a remark to the first line of a failure's message. Other results are returned unchanged."""
-    if result.outcome is not AttemptOutcome.FAILED:
-        return result
-    first, line_end, rest = result.message.partition("\n")
-    message = f"{first}; {note}{line_end}{rest}"[:MAX_MESSAGE_CHARS]
-    return result._replace(message=message, size_bytes=result.size_bytes + 6 * (len(note) + 2))
-
-
-def add_warning(result: AttemptResult, warning: str) -> AttemptResult:
-    """Make a warning the message of a success. Other results are returned unchanged."""
-    if result.outcome is not AttemptOutcome.SUCCEEDED:
-        return result
-    message = "; ".join(filter(None, (f"warning: {warning}", result.message)))[:MAX_MESSAGE_CHARS]
-    return result._replace(message=message, has_warning=True, size_bytes=result.size_bytes + 6 * len(message))
-
-
-def add_partial_output_dir(result: AttemptResult, directory: str, host: str) -> AttemptResult:
-    """Record in a failure where its files are kept. Other results are returned unchanged."""
-    if result.outcome is not AttemptOutcome.FAILED or len(directory) > MAX_PARTIAL_OUTPUT_DIR_CHARS:
-        return result
-    return result._replace(
-        partial_output_dir=directory,
-        partial_output_host=host or None,
-        size_bytes=result.size_bytes + 6 * len(directory + host),
-    )
-
-
-def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> AttemptResult:
-    """Redact secrets from a result's message, regardless of which component wrote it."""
-    message = redact(result.message)[:MAX_MESSAGE_CHARS]
-    return result._replace(
-        message=message, size_bytes=result.size_bytes + 6 * max(0, len(message) - len(result.message))
-    )
+    return AttemptResult(AttemptOutcome.CANCELLED, FailureCause.CANCELLED, message, seconds=seconds)
 
 
 def _format_output_too_large(size: int) -> str:

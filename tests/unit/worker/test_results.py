@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,14 +11,17 @@ from hypothesis import strategies as st
 
 from tests.support.worker_harness import FakeScheduler
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import InstanceId
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import decode, encode
+from warrener.messages.files import TaskFiles
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.usage_and_progress import ProgressReport, RequestedResources, ResourceUsage
+from warrener.worker.attempt_runner import add_details, discard_log
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import (
     MAX_MESSAGE_CHARS,
     AttemptResult,
-    add_exit_summary,
-    add_usage,
     build_failure_from_error,
     build_success,
 )
@@ -31,6 +35,17 @@ def round_trip(result: AttemptResult) -> Any:
     return decode(ReportBatch.KIND, raw, ReportBatch).reports[0]
 
 
+def with_details(result: AttemptResult, **details: Any) -> AttemptResult:
+    dispatch, site = FakeScheduler().make_dispatch(), SiteLayout("s", Path())
+    add_details(result, AssignedAttempt(dispatch, site, "0" * 32, InstanceId("b"), None, discard_log, **details))
+    return result
+
+
+def test_size_of_report_includes_the_paths_that_a_job_has_found() -> None:
+    files = TaskFiles(found="part.csv\n" * 1_000)
+    assert round_trip(with_details(build_success(None, 1.0), files=files)).files == files
+
+
 def test_failed_job_step_is_cause_in_report() -> None:
     report = round_trip(build_failure_from_error(TaskFailedError(FailureCause.AFTER, "no", exit_code=4), 1.0))
     assert (report.cause, report.exit_code) == (FailureCause.AFTER, 4)
@@ -38,8 +53,8 @@ def test_failed_job_step_is_cause_in_report() -> None:
 
 def test_exit_summary_is_included_on_success_and_failure() -> None:
     failed = build_failure_from_error(TaskFailedError(FailureCause.EXIT, "it exited\nlast line", exit_code=3), 1.0)
-    assert round_trip(add_exit_summary(build_success(1, 1.0), "main exit 3")).message == "main exit 3"
-    assert round_trip(add_exit_summary(failed, "main exit 3")).message == "it exited; main exit 3\nlast line"
+    assert round_trip(with_details(build_success(1, 1.0), exit_summary="main exit 3")).message == "main exit 3"
+    assert round_trip(with_details(failed, exit_summary="main exit 3")).message == "it exited; main exit 3\nlast line"
 
 
 def nested(depth: int) -> Any:
@@ -133,7 +148,7 @@ def test_report_includes_resource_usage_and_progress() -> None:
     request = RequestedResources(cpus=0.1, memory_bytes=2**50, gpus=9, disk_bytes=2**50)
     used = ResourceUsage(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, requested=request)
     progress = ProgressReport(fraction=1 / 3, message="\U0001f407" * 100, remaining_s=1 / 3)
-    report = round_trip(add_usage(build_success(None, 1.0), used, progress))
+    report = round_trip(AttemptResult(AttemptOutcome.SUCCEEDED, usage=used, progress=progress))
     assert (report.usage, report.progress) == (used, progress)
 
 
