@@ -8,14 +8,12 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, RECREATE_SUFFIX, TaskKind
-from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.targets.environments.agent import EnvironmentAgent, SandboxedEnvironmentAgent
 from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
@@ -98,7 +96,7 @@ class EnvironmentTaskExecutor:
             except UnavailableError as error:
                 if reason != (reason := f"waiting for the target: {error}"):
                     assignment.log("stderr", f"{reason}\n")
-                report_wait(assignment, reason)
+                assignment.report_wait(reason)
             except OSError as error:
                 advice = "Check that the directory is writable, and that its file system supports flock."
                 raise build_failure("its directory cannot be written", str(error), advice) from error
@@ -126,7 +124,7 @@ class EnvironmentTaskExecutor:
             exact = str(reference) if reference.digest else name
             image = ResolvedImage(exact, exact)
         else:
-            report = partial(report_wait, assignment)
+            report = assignment.report_wait
             image = await self._provider.resolve_image(assignment.ref, name, spec.config, report)
             report("")
         if image.warning:
@@ -163,11 +161,6 @@ class EnvironmentTaskExecutor:
             except InvalidRequestError as error:
                 raise TaskFailedError(FailureCause.REJECTED, str(error)) from error
         return self._builders[manager]
-
-
-def report_wait(assignment: AssignedAttempt, reason: str) -> None:
-    """Show what an attempt waits for, or that it no longer waits if `reason` is empty."""
-    assignment.progress = AttemptProgressSample(None, shorten_reason(reason), time.monotonic(), is_waiting=bool(reason))
 
 
 async def _apply_shell_setup(host: EnvironmentHost, spec: EnvironmentTaskSpec) -> None:

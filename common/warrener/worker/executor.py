@@ -13,6 +13,7 @@ Executors know nothing about queues, claims or reports. Every implementation gua
 from __future__ import annotations
 
 import asyncio
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
@@ -23,11 +24,13 @@ from typing import Any, Literal, Protocol, TypeVar, runtime_checkable
 from pydantic import BaseModel, ValidationError
 
 from warrener.config.settings import Settings
+from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_error_detail
+from warrener.files.base import TargetOutage
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import TaskFiles
@@ -112,6 +115,21 @@ class AssignedAttempt:
     @property
     def ref(self) -> AttemptRef:
         return self.dispatch.ref
+
+    def report_wait(self, reason: str, *, down: bool = False) -> None:
+        """Set the progress message to the reason why the attempt is waiting. An empty reason clears it.
+
+        `down` means that its job's target is unreachable.
+        """
+        down |= isinstance(reason, TargetOutage)
+        if self.redact is not None:
+            reason = self.redact(reason)
+        before, message = self.progress, shorten_reason(reason)
+        self.progress = AttemptProgressSample(
+            None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down
+        )
+        if self.request_heartbeat is not None and message != (before.message if before else ""):
+            self.request_heartbeat()
 
     def parse_spec(self, model: type[S]) -> S:
         """Validate the task spec in the dispatch, whose templates are already rendered, against a model.

@@ -11,7 +11,6 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 from cachetools import LRUCache
@@ -24,7 +23,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.files.base import Storage, wait_reporter
 from warrener.fs.threads import run_in_thread
 from warrener.targets.provider import TargetProvider
-from warrener.worker.environment_executor import EnvironmentTaskExecutor, report_wait
+from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.confinement import check_dispatch
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec
@@ -78,13 +77,13 @@ class StoredEnvironments:
         building = replace(assignment, dispatch=dispatch.model_copy(update={"body": request, "task_kind": self.kind}))
         check_dispatch(building.dispatch)
         building.log = lambda _stream, text, missing_bytes=0: assignment.log("stderr", text, missing_bytes)
-        report_wait(assignment, "building this worker's copy of the job's environment")
+        assignment.report_wait("building this worker's copy of the job's environment")
         try:
             copy = await self._executor.execute(building)
         except TaskFailedError as error:
             raise TaskFailedError(error.cause, shorten_reason(f"{problem}: {error}")) from error
         finally:
-            report_wait(assignment, "")
+            assignment.report_wait("")
         others = ", ".join(sorted({*copy.pop("packages", ())} - {*request["pinned"]})) or "other packages or modules"
         if copy["digest"] != digest:
             advice = "give it the platform and the package indexes of the environment worker, or use a container"
@@ -99,7 +98,7 @@ def _get_key(project: str, environment: EnvironmentTaskOutput) -> str:
 
 @contextmanager
 def _use_storage(assignment: AssignedAttempt) -> Iterator[None]:
-    wait_reporter.set(partial(report_wait, assignment))
+    wait_reporter.set(assignment.report_wait)
     try:
         yield
     except OSError as error:

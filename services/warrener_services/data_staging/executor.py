@@ -22,7 +22,6 @@ from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 from warrener.core.backoff import retry_while_unavailable
-from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
@@ -182,7 +181,7 @@ class StageExecutor:
         dispatch, stores = assignment.dispatch, self._stores or SiteFiles(assignment.site)
         files = stores.open(
             dispatch.project,
-            partial(_report_wait, assignment),
+            assignment.report_wait,
             run_site=dispatch.run_site,
             upload_link=dispatch.code_address,
         )
@@ -209,13 +208,11 @@ class StageExecutor:
         if not list_sources(body):
             return ""
         reader = SourceReader(await run_in_thread(LocalAccess.from_settings, self._settings), files.local.digests)
-        list_remote = partial(
-            list_remote_glob_items, site=assignment.site, report_wait=partial(_report_wait, assignment)
-        )
+        list_remote = partial(list_remote_glob_items, site=assignment.site, report_wait=assignment.report_wait)
         return await hash_sources(body, reader, self._transfers.get_object_store, list_remote)
 
     async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
-        dispatch, report_wait = assignment.dispatch, partial(_report_wait, assignment)
+        dispatch, report_wait = assignment.dispatch, assignment.report_wait
         load_upstream = partial(run.files.load, dispatch.layers)
         if "source" in dispatch.body:
             access = await run_in_thread(LocalAccess.from_settings, self._settings)
@@ -254,7 +251,7 @@ class StageExecutor:
             return await offer_to_client(to, publication, upstream, run)
         if is_url(to):
             progress = StagingProgressTracker(assignment, 1)
-            report_wait = partial(_report_wait, assignment)
+            report_wait = assignment.report_wait
             publisher = BucketPublisher(to, self._transfers.get_object_store(to), run, report_wait)
             request = partial(publisher.publish, publication, upstream, progress.observe)
             result = await retry_while_unavailable(request, report_wait)
@@ -321,7 +318,7 @@ class StageExecutor:
 
         async def copy_item(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
             async with semaphore:
-                files = await retry_while_unavailable(partial(try_copy, copy), partial(_report_wait, assignment))
+                files = await retry_while_unavailable(partial(try_copy, copy), assignment.report_wait)
             assignment.log("stdout", copy.describe(files))
             return files
 
@@ -385,11 +382,6 @@ def _report_published(result: PublishResult, patterns: Sequence[str], assignment
 
 def _to_printable(text: str) -> str:
     return os.fsencode(text).decode("utf-8", "replace")
-
-
-def _report_wait(assignment: AssignedAttempt, reason: str) -> None:
-    message = shorten_reason(reason)
-    assignment.progress = AttemptProgressSample(None, message, time.monotonic(), is_waiting=bool(reason))
 
 
 def _get_transfer(transfers: TransferRegistry, url: str, request: StageTaskSpec | SensorCheck) -> Transfer:

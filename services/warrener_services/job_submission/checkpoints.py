@@ -12,7 +12,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from warrener.files.base import MissingContentError, WaitReporter
+from warrener.files.base import MissingContentError
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import iter_project_files
@@ -33,12 +33,13 @@ class StoredCheckpoints:
     def __init__(self, files: JobFiles) -> None:
         self._files, self._storage = files, files.stores.storage if files.host.is_local else None
 
-    async def restore(self, assignment: AssignedAttempt, report_wait: WaitReporter) -> None:
+    async def restore(self, assignment: AssignedAttempt) -> None:
         """Give a job the stored checkpoint of its task, unless this worker's disk has a later one."""
         dispatch = assignment.dispatch
         if self._storage is None or dispatch.body.get("checkpoint") is None:
             return
-        files, directory = self._files.open(dispatch, report_wait), get_checkpoint_dir(self._files.host.site, dispatch)
+        files = self._files.open(dispatch, assignment.report_wait)
+        directory = get_checkpoint_dir(self._files.host.site, dispatch)
         try:
             stored = Manifest.from_bytes(await self._storage.read(_get_name(assignment)) or b"[]").validate()
             own = await run_in_thread(lambda: [*_list_entries(directory)])
@@ -48,12 +49,13 @@ class StoredCheckpoints:
         except (OSError, MissingContentError) as error:
             assignment.log("stderr", f"warning: cannot get the checkpoint that another worker has stored: {error}\n")
 
-    async def save(self, assignment: AssignedAttempt, report_wait: WaitReporter) -> None:
+    async def save(self, assignment: AssignedAttempt) -> None:
         """Store the checkpoint of a job that has ended."""
         dispatch = assignment.dispatch
         if self._storage is None or dispatch.body.get("checkpoint") is None:
             return
-        files, directory = self._files.open(dispatch, report_wait), get_checkpoint_dir(self._files.host.site, dispatch)
+        files = self._files.open(dispatch, assignment.report_wait)
+        directory = get_checkpoint_dir(self._files.host.site, dispatch)
 
         def add_digest(entry: Entry) -> Entry:
             with open_resolved_file(Path(entry.source)) as file:

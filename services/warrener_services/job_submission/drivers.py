@@ -42,7 +42,6 @@ from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.logs import JobLogFollower
-from warrener_services.job_submission.progress import report_wait
 
 IDLE_TIMEOUT_S = 60.0
 MAX_IDLE_PROCESSES = 64
@@ -212,7 +211,7 @@ class DriverProcesses:
         await self.extend_lease(assignment)
         assignment.redact = process.started.redactor.redact_message
         process.log.continue_in(assignment)
-        files = self._files.open(assignment.dispatch, partial(report_wait, assignment))
+        files = self._files.open(assignment.dispatch, assignment.report_wait)
         message, process.unsent = {"entries": process.unsent, "replayed": replayed}, []
         try:
             with translate_os_errors("cannot work on the files of the workflow function"):

@@ -65,7 +65,7 @@ from warrener_services.job_submission.outcome import (
     select_deciding_step,
 )
 from warrener_services.job_submission.poller import JobStatusPoller
-from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job, report_wait
+from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job
 
 if TYPE_CHECKING:
     from warrener.worker.stored_environments import StoredEnvironments
@@ -169,7 +169,7 @@ class JobExecutor:
         if FILES_FIELD not in dispatch.body:
             return await self._execute_job(assignment)
         self._without_files.add(assignment.ref)
-        request, report = FilesRequest.model_validate(dispatch.body[FILES_FIELD]), partial(report_wait, assignment)
+        request, report = FilesRequest.model_validate(dispatch.body[FILES_FIELD]), assignment.report_wait
         if request.queries:
             return await self._files.answer(
                 dispatch, request.queries, await self._inherited_env.get(dispatch, report), report
@@ -214,7 +214,7 @@ class JobExecutor:
 
     async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec, job: Job) -> Job:
         """Give a job its files, and return it with the mounts that its container needs for them."""
-        dispatch, report = assignment.dispatch, partial(report_wait, assignment)
+        dispatch, report = assignment.dispatch, assignment.report_wait
         if spec.notice:
             assignment.log("stderr", f"warning: {spec.notice}\n")
         if dispatch.is_confined:
@@ -224,7 +224,7 @@ class JobExecutor:
         support = await self._functions.list_support(dispatch, spec, report) if spec.function else ()
         env = await self._inherited_env.get(dispatch, report)
         mounts = await self._files.stage(assignment, assignment.parse_spec(JobSpec), env, report, support)
-        await self._checkpoints.restore(assignment, report)
+        await self._checkpoints.restore(assignment)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
         if self._files.sandbox is not None and job.container is None:
@@ -337,7 +337,7 @@ class JobExecutor:
                 await _await_uninterrupted(self._finish(handle, log_follower, progress, lambda: None))
             assignment.usage = _build_usage(ended, job)
             if isinstance(ended, JobLost) or ended.stop_reason is not None or ended.error is not None:
-                await _await_uninterrupted(self._checkpoints.save(assignment, partial(report_wait, assignment)))
+                await _await_uninterrupted(self._checkpoints.save(assignment))
                 raise
             # The job had already finished, perhaps while this host was suspended, so report its result anyway.
         except Exception:
@@ -375,7 +375,7 @@ class JobExecutor:
         problem, warnings = await self._check_inputs(assignment.dispatch, spec, job)
         if problem:
             raise TaskFailedError(FailureCause.REJECTED, problem)
-        warnings += await self._files.collect(assignment, spec, partial(report_wait, assignment), used.written)
+        warnings += await self._files.collect(assignment, spec, assignment.report_wait, used.written)
         if spec.function is not None:
             warnings += await self._functions.check_used_files(assignment, spec, job, used)
         if assignment.progress is not last_progress:  # The last message of a transfer must not stay visible.
@@ -389,7 +389,7 @@ class JobExecutor:
     ) -> None:
         """Keep what a failed job has written, and look for a hint. If its errors went to a file, log its end."""
         spec = assignment.parse_spec(JobSpec)
-        await self._checkpoints.save(assignment, partial(report_wait, assignment))
+        await self._checkpoints.save(assignment)
         failed = await self._files.keep_failed(assignment, [] if errors else list_stderr_targets(spec.argv, spec.env))
         for name, text in failed.tails.items():
             if lines := redactor.redact_text(text).strip().splitlines():
@@ -494,9 +494,7 @@ class JobExecutor:
         existing = self._handles.get(assignment.ref)
         try:
             spec = apply_default_image(assignment.parse_spec(JobSpec), self._default_image)
-            env = (
-                {} if existing else await self._inherited_env.get(assignment.dispatch, partial(report_wait, assignment))
-            )
+            env = {} if existing else await self._inherited_env.get(assignment.dispatch, assignment.report_wait)
             if isinstance(self._target, EnvironmentProvidingTarget):
                 env = self._inherited_env.select_overrides(env)
             elif self._files.sandbox is not None and not spec.is_in_container:
@@ -539,10 +537,10 @@ class JobExecutor:
                 if not isinstance(result, JobPostponed):
                     break
                 log.info("job is waiting for its target", attempt=str(assignment.ref), reason=result.reason)
-                report_wait(assignment, result.reason, down=isinstance(result, TargetUnreachable))
+                assignment.report_wait(result.reason, down=isinstance(result, TargetUnreachable))
                 await asyncio.sleep(result.retry_after_s)
             if assignment.progress is not None and assignment.progress.is_target_down:
-                report_wait(assignment, "")
+                assignment.report_wait("")
         except asyncio.CancelledError:
             if assignment.stop_reason is None or assignment.ref not in self._handles:
                 raise
@@ -728,7 +726,7 @@ def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None
 def _report_slow_start(assignment: AssignedAttempt) -> None:
     if assignment.job is not None and not (assignment.progress and assignment.progress.is_target_down):
         since = datetime.now(UTC) - timedelta(seconds=_SLOW_START_S)
-        report_wait(assignment, f"submitted, but its target has not answered since {since:%H:%M} UTC")
+        assignment.report_wait(f"submitted, but its target has not answered since {since:%H:%M} UTC")
 
 
 def _raise_if_stopped(assignment: AssignedAttempt) -> None:

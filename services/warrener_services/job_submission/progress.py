@@ -14,10 +14,8 @@ from pydantic import ValidationError
 
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import TaskFailedError, UnavailableError
-from warrener.files.base import TargetOutage
 from warrener.messages.usage_and_progress import MAX_JOB_FIELD_CHARS, PilotReport, TargetJobReport
 from warrener.scheduling.attempt_progress import (
-    AttemptProgressSample,
     parse_progress_line,
     update_progress,
 )
@@ -28,22 +26,6 @@ from warrener.worker.executor import AssignedAttempt
 T = TypeVar("T")
 _POLL_INTERVAL_S: Final = 2.0
 _MAX_RUN_TIME_S: Final = 1e8
-
-
-def report_wait(assignment: AssignedAttempt, reason: str, *, down: bool = False) -> None:
-    """Set an attempt's progress message to the reason why its job is waiting. An empty reason clears it.
-
-    `down` means that the job's target is unreachable.
-    """
-    down |= isinstance(reason, TargetOutage)
-    if assignment.redact is not None:
-        reason = assignment.redact(reason)
-    before, message = assignment.progress, shorten_reason(reason)
-    assignment.progress = AttemptProgressSample(
-        None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down
-    )
-    if assignment.request_heartbeat is not None and message != (before.message if before else ""):
-        assignment.request_heartbeat()
 
 
 def report_job(assignment: AssignedAttempt, status: JobActive | JobFinished | JobLost) -> None:
@@ -135,11 +117,11 @@ class JobProgressTracker:
         """
         if reason is not None:
             self.stop_timeout()
-            report_wait(self._assignment, reason)
+            self._assignment.report_wait(reason)
             self._line = ""
         elif self._is_waiting:
             self._assignment.timeout_start_s = asyncio.get_running_loop().time()
-            report_wait(self._assignment, "")
+            self._assignment.report_wait("")
             self.flush()
         self._is_waiting = reason is not None
         if self._assignment.job is not None and self._assignment.job.job_id:
