@@ -1,15 +1,13 @@
 """Runs one attempt with its timeout, and converts its output or error into a result.
 
 An attempt is interrupted by cancelling the asyncio task that runs it and then undoing the cancellation with
-`Task.uncancel`, as `asyncio.timeout` does. This is necessary because one asyncio task may run many lightweight calls in
-sequence.
+`Task.uncancel`, as `asyncio.timeout` does. The task then goes on to report the attempt.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any, Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -68,8 +66,6 @@ class AttemptRunner:
             _stop_timer(attempt)
             if attempt.interrupted and task.uncancel() > cancelling:
                 raise asyncio.CancelledError
-        if task.cancelling() > cancelling and not self._is_stopping():
-            await _undo_cancellations(task, cancelling)
         self._finish(attempt)
 
     def start_lightweight(self, attempt: ActiveAttempt, on_finished: Callable[[ActiveAttempt], None]) -> bool:
@@ -236,14 +232,6 @@ def _is_current_task(attempt: ActiveAttempt) -> bool:
         return asyncio.current_task() is attempt.task
     except RuntimeError:
         return False
-
-
-async def _undo_cancellations(task: asyncio.Task[Any], cancelling: int) -> None:
-    """Undo the cancellations that a user function made on the asyncio task that it shares with other calls."""
-    while task.cancelling() > cancelling:
-        task.uncancel()
-    with suppress(asyncio.CancelledError):
-        await asyncio.sleep(0)  # Absorb a pending CancelledError here.
 
 
 def _is_own_exit(error: BaseException) -> bool:

@@ -152,25 +152,6 @@ async def test_output_that_raises_during_serialization_fails_attempt():
     assert work.result.cause == "error"
 
 
-@pytest.mark.parametrize("waits", [False, True])
-async def test_function_cancelling_own_task_does_not_affect_next_attempt(waits):
-    class Cancelling(RaisingExecutor):
-        async def execute(self, _assignment: AssignedAttempt) -> Any:
-            task = asyncio.current_task()
-            assert task is not None
-            task.cancel()
-            if waits:
-                await asyncio.sleep(0)
-
-    first, second = make_attempt(recovered=False), make_attempt(recovered=False)
-    await AttemptRunner(Cancelling(None), lambda: False).execute(first)
-    await AttemptRunner(RaisingExecutor(7), lambda: False).execute(second)
-    assert first.result is not None
-    assert second.result is not None
-    assert (first.result.outcome is AttemptOutcome.FAILED) == waits
-    assert second.result.output == 7
-
-
 async def test_worker_shutdown_leaves_attempt_unfinished():
     work = make_attempt(recovered=False)
     task = asyncio.create_task(AttemptRunner(BlockingExecutor(), lambda: True).execute(work))

@@ -1,8 +1,8 @@
 """Runs users' coroutine functions on an event loop in a separate thread, so that they cannot block the worker's loop.
 
-All calls share that loop, and can therefore share loop-bound objects such as a client session. One asyncio task
-runs the calls in sequence, and as soon as a call waits, another task continues with the rest. Each call gets its own
-context, so its ContextVars do not leak into the other calls of the same task.
+All calls share that loop, and can therefore share loop-bound objects such as a client session. Each call has its own
+asyncio task. Calls and results pass between the two loops in batches, because waking a thread is costly.
+
 
 A function that blocks the loop delays all other calls, so it gets a warning.
 """
@@ -11,63 +11,19 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import types
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import copy_context
+from dataclasses import dataclass
 from time import perf_counter
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 
 from warrener.scheduling.dispatch_credit import MAX_BATCH_SIZE
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.log_capture import current_assignment, flush_captured_output
-
-T = TypeVar("T")
-
-
-class RunningCoroutineTracker:
-    """Records which assignment's coroutine an event loop is executing right now."""
-
-    __slots__ = ("current",)
-
-    def __init__(self) -> None:
-        self.current: AssignedAttempt | None = None
-
-
-@types.coroutine
-def run_in_own_context(
-    coroutine: Coroutine[Any, Any, T], assignment: AssignedAttempt, step_tracker: RunningCoroutineTracker
-) -> Generator[Any, Any, T]:
-    """Run an attempt's coroutine with its own copy of the context variables.
-
-    While the coroutine is executing, `step_tracker` names the attempt, so that a blocked event loop can be blamed on
-    it.
-    """
-    run = copy_context().run
-    run(current_assignment.set, assignment)
-    try:
-        step_tracker.current = assignment
-        waits_for = run(coroutine.send, None)
-        while True:
-            step_tracker.current = None
-            try:
-                value = yield waits_for
-            except BaseException as error:  # noqa: BLE001 - the exception is forwarded to the coroutine
-                step_tracker.current = assignment
-                waits_for = run(coroutine.throw, error)
-            else:
-                step_tracker.current = assignment
-                waits_for = run(coroutine.send, value)
-    except StopIteration as end:
-        result: T = end.value
-        return result
-    finally:
-        step_tracker.current = None
-
 
 PROBE_INTERVAL_S = 1.0
 """How often the loop is probed to see whether it is responsive."""
@@ -97,42 +53,24 @@ CompletionCallback = Callable[[Any, BaseException | None], None]
 """Receives the output of a call, or its exception."""
 
 
+@dataclass(slots=True, eq=False)
 class CoroutineCall:
     """One call of a coroutine function on the background loop.
 
     If `cancel` cannot stop the call, the assignment's `lingering_thread` future completes when the call finally ends.
     """
 
-    __slots__ = (
-        "_on_complete",
-        "assignment",
-        "error",
-        "is_stopped",
-        "loop",
-        "output",
-        "probes_since_stop",
-        "start",
-        "task",
-    )
-
-    def __init__(
-        self,
-        loop: FunctionEventLoop,
-        assignment: AssignedAttempt,
-        start: CoroutineFactory,
-        on_complete: CompletionCallback,
-    ) -> None:
-        self.assignment = assignment
-        self.start = start
-        self.loop = loop
-        self.task: asyncio.Task[None] | None = None
-        """The asyncio task that runs the call, once it has started."""
-        self.is_stopped = False
-        self.probes_since_stop = 0
-        """The number of probes since the call was cancelled."""
-        self.output: Any = None
-        self.error: BaseException | None = None
-        self._on_complete: CompletionCallback | None = on_complete
+    loop: FunctionEventLoop
+    assignment: AssignedAttempt
+    start: CoroutineFactory
+    _on_complete: CompletionCallback | None
+    task: asyncio.Task[None] | None = None
+    """The asyncio task that runs the call, once it has started."""
+    is_stopped: bool = False
+    probes_since_stop: int = 0
+    """The number of probes since the call was cancelled."""
+    output: Any = None
+    error: BaseException | None = None
 
     def cancel(self) -> None:
         self.is_stopped = True  # The call may not have started yet.
@@ -171,14 +109,12 @@ class FunctionEventLoop:
     def __init__(self) -> None:
         self._calls: set[CoroutineCall] = set()
         """The calls that have been submitted and have not completed."""
-        self._step_tracker = RunningCoroutineTracker()
         self._has_answered, self._is_probing = True, False
         self._probe_count = 0
         """Probe intervals since the last ping. The thread never writes this, because it could answer in mid-probe."""
         self._pending: deque[CoroutineCall] = deque()
         self._completed: deque[CoroutineCall] = deque()
         self._is_woken = self._is_delivering = False
-        self._tasks: set[asyncio.Task[None]] = set()
         self._closing = asyncio.Event()
         self._thread: threading.Thread | None = None
 
@@ -195,7 +131,7 @@ class FunctionEventLoop:
         self._pending.append(call)
         if not self._is_woken:
             self._is_woken = True
-            self._loop.call_soon_threadsafe(self._start_runner_task)
+            self._loop.call_soon_threadsafe(self._start_pending)
         if not self._is_probing:
             self._is_probing = True
             self._worker_loop.call_later(PROBE_INTERVAL_S, self._probe)
@@ -238,7 +174,7 @@ class FunctionEventLoop:
             self._has_answered, self._probe_count = False, 0
             self._loop.call_soon_threadsafe(self._acknowledge_probe)
         self._probe_count += 1
-        if self._probe_count == BLOCKED_AFTER_PROBES and (blocker := self._step_tracker.current) is not None:
+        if self._probe_count == BLOCKED_AFTER_PROBES and (blocker := self._find_running()) is not None:
             blocker.warning = blocker.failure_note = (
                 f"{blocker.dispatch.body['function']} blocks the event loop of all async functions of its worker; "
                 "await its slow operations, make it a plain `def`, or set isolate=True"
@@ -251,6 +187,11 @@ class FunctionEventLoop:
         self._is_probing = bool(self._calls)
         if self._is_probing:
             self._worker_loop.call_later(PROBE_INTERVAL_S, self._probe)
+
+    def _find_running(self) -> AssignedAttempt | None:
+        """Return the attempt whose coroutine the loop is executing right now."""
+        task = asyncio.current_task(self._loop)
+        return next((call.assignment for call in self._calls if task is not None and call.task is task), None)
 
     def _deliver_results(self) -> None:
         number = min(len(self._completed), _MAX_RESULTS_PER_ITERATION)
@@ -277,31 +218,19 @@ class FunctionEventLoop:
     def _acknowledge_probe(self) -> None:
         self._has_answered = True
 
-    def _start_runner_task(self) -> None:
+    def _start_pending(self) -> None:
         self._is_woken = False
-        if self._pending:
-            task = self._loop.create_task(self._run_calls())
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+        while self._pending:
+            self._loop.create_task(self._run(self._pending.popleft()))
 
-    async def _run_calls(self) -> None:
-        """Run pending calls in sequence. If a call waits, the next loop iteration starts another task for the rest."""
-        task = asyncio.current_task()
-        assert task is not None
-        while self._pending and not task.cancelling():
-            call = self._pending.popleft()
-            if not self._is_woken:
-                self._is_woken = True
-                self._loop.call_soon(self._start_runner_task)
-            await self._run(call, task)
-
-    async def _run(self, call: CoroutineCall, task: asyncio.Task[None]) -> None:
+    async def _run(self, call: CoroutineCall) -> None:
+        current_assignment.set(call.assignment)
         started_s = perf_counter()
         try:
             if call.is_stopped:
                 raise asyncio.CancelledError  # noqa: TRY301 - handled like a cancellation after the start
-            call.task = task
-            call.output = await run_in_own_context(call.start(), call.assignment, self._step_tracker)
+            call.task = asyncio.current_task()
+            call.output = await call.start()
         except BaseException as error:  # noqa: BLE001 - any exception is the call's result
             call.error = error
         call.assignment.duration_s = perf_counter() - started_s

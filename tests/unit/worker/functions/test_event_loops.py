@@ -91,6 +91,17 @@ async def test_call_that_ignores_cancellation_is_abandoned_and_tracked_until_don
     await asyncio.wait_for(asyncio.wrap_future(assignment.lingering_thread), 10)
 
 
+async def test_function_that_cancels_its_own_task_does_not_affect_other_calls(blocking: BlockingTestbed) -> None:
+    async def cancel_itself() -> int:
+        task = asyncio.current_task()
+        assert task is not None
+        asyncio.get_running_loop().call_soon(task.cancel)
+        return 1
+
+    calls = blocking.run("a", cancel_itself), blocking.run("b", partial(asyncio.sleep, 0.01, 2))
+    assert [*await asyncio.gather(*calls)] == [1, 2]
+
+
 async def test_duration_excludes_time_spent_waiting_for_other_calls(
     blocking: BlockingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
