@@ -14,7 +14,7 @@ from tests.support.spool import MemorySpool
 from tests.support.worker_harness import FakeScheduler, make_spooled_report
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
-from warrener.worker.persistence.spool import DirectoryWorkerStorage, WorkerStorage
+from warrener.worker.persistence.spool import WorkerStorage
 
 StorageFactory = Callable[[], WorkerStorage]
 
@@ -23,7 +23,7 @@ StorageFactory = Callable[[], WorkerStorage]
 def open_storage(request: pytest.FixtureRequest, tmp_path: Path) -> StorageFactory:
     """Provide a function that opens the same worker's storage, as each new worker instance does."""
     if request.param == "a directory":
-        return lambda: DirectoryWorkerStorage(tmp_path / "spool" / "w1")
+        return lambda: WorkerStorage(tmp_path / "spool" / "w1")
     stored = MemorySpool() if request.param == "memory" else SimSpool(Random(1), FaultRates())
     return lambda: stored
 

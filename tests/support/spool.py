@@ -9,9 +9,14 @@ from random import Random
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
-from warrener.worker.persistence.journal import read_journal
+from warrener.worker.persistence.journal import _read_entries
 from warrener.worker.persistence.running_attempts import TABLE_SIZE_BYTES, SliceableByteBuffer
-from warrener.worker.persistence.spool import JOURNAL_FILE, SpooledReport
+from warrener.worker.persistence.spool import JOURNAL_FILE, SpooledReport, WorkerStorage
+
+
+def read_journal(path: Path) -> dict[str, bytes]:
+    """Return the entries of a journal without changing any file."""
+    return _read_entries(path)[0]
 
 
 def list_spooled(directory: Path) -> list[AttemptRef]:
@@ -32,7 +37,7 @@ def tear_journal(directory: Path, rng: Random) -> bool:
     return True
 
 
-class MemorySpool:
+class MemorySpool(WorkerStorage):
     """In-memory storage for tests and the simulation. Its content survives simulated worker crashes."""
 
     def __init__(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import structlog
 
@@ -56,20 +56,19 @@ class ControlMessageHandler:
         self.duplicate_name_error = ""
         """The error with which this worker must exit because another worker has the same name, or an empty string."""
 
-    async def handle_deliveries(self, deliveries: Sequence[BrokerDelivery]) -> None:
-        """Handle a batch of control messages."""
-        for delivery in deliveries:
-            if delivery.kind == FullLogRequest.KIND:
-                self._schedule_log_reply(delivery)
-            elif delivery.kind == RunFileRequest.KIND:
-                self._schedule_file_reply(delivery)
-            elif delivery.kind == SensorCheckRequest.KIND:
-                self._schedule_sensor_checks(delivery)
-            elif delivery.kind == DuplicateWorkerNotice.KIND:
-                self._on_duplicate_name(delivery)
-            elif delivery.kind == HeartbeatRequest.KIND:
-                for request in decode_deliveries([delivery], HeartbeatRequest):
-                    self._on_heartbeat_request(request)
+    def handle(self, delivery: BrokerDelivery) -> None:
+        """Handle a control message."""
+        if delivery.kind == FullLogRequest.KIND:
+            self._schedule_log_reply(delivery)
+        elif delivery.kind == RunFileRequest.KIND:
+            self._schedule_file_reply(delivery)
+        elif delivery.kind == SensorCheckRequest.KIND:
+            self._schedule_sensor_checks(delivery)
+        elif delivery.kind == DuplicateWorkerNotice.KIND:
+            self._on_duplicate_name(delivery)
+        elif delivery.kind == HeartbeatRequest.KIND:
+            for request in decode_deliveries([delivery], HeartbeatRequest):
+                self._on_heartbeat_request(request)
 
     def _on_heartbeat_request(self, request: HeartbeatRequest) -> None:
         if not request.describe:

@@ -28,7 +28,7 @@ from warrener.worker.instance_context import WorkerConfig, WorkerDependencies, W
 from warrener.worker.metrics import build_worker_samples
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import WorkerRestartHistory
-from warrener.worker.persistence.spool import DirectoryWorkerStorage
+from warrener.worker.persistence.spool import WorkerStorage
 from warrener.worker.protocol.claims import AttemptClaimSender
 from warrener.worker.protocol.heartbeats import HeartbeatSender
 from warrener.worker.protocol.inbox import WorkerInbox
@@ -55,7 +55,7 @@ class WorkerService:
     ) -> None:
         config = config or WorkerConfig()
         instance = self._instance = WorkerInstanceContext(identity, dependencies)
-        storage = dependencies.spool or DirectoryWorkerStorage(identity.site.get_spool_dir(identity.name))
+        storage = dependencies.spool or WorkerStorage(identity.site.get_spool_dir(identity.name))
         self.identity = identity
         self.ready = asyncio.Event()
         """Set once the worker is consuming dispatches."""
@@ -261,7 +261,7 @@ class WorkerService:
 
     async def _handle_delivery(self, delivery: BrokerDelivery) -> None:
         if delivery.kind.partition("/")[0] != SchedulerReplyToWorker.KIND.partition("/")[0]:
-            await self._control.handle_deliveries([delivery])
+            self._control.handle(delivery)
             return
         try:
             reply = decode(delivery.kind, delivery.body, SchedulerReplyToWorker)

@@ -34,7 +34,7 @@ from warrener.messages.base import MessageModel
 from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedWorkerInstance
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
-from warrener.worker.persistence.spool import DirectoryWorkerStorage
+from warrener.worker.persistence.spool import WorkerStorage
 
 _RELEASE_TIMEOUT_S = 3.0
 _MAX_LEASE_FACTOR = 10
@@ -127,7 +127,7 @@ class WorkerFailoverCoordinator:
         """Return the hosts of the standby workers."""
         return self._standby_hosts
 
-    def create_spool(self, directory: Path) -> DirectoryWorkerStorage:
+    def create_spool(self, directory: Path) -> WorkerStorage:
         """Return the worker's local storage, extended to also save the identity proofs of its processes at the target.
 
         A standby on another host needs these proofs to tell the schedulers that this process has ended.
@@ -243,7 +243,7 @@ class WorkerFailoverCoordinator:
         self._record = self._record.model_copy(update={"instances": others})
 
 
-class _FailoverReportSpool(DirectoryWorkerStorage):
+class _FailoverReportSpool(WorkerStorage):
     def __init__(self, directory: Path, failover: WorkerFailoverCoordinator) -> None:
         super().__init__(directory)
         self._failover = failover

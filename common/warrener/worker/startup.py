@@ -188,10 +188,10 @@ def get_host_load() -> float:
     return os.getloadavg()[0] / (os.cpu_count() or 1)
 
 
-def _build_host_attributes(settings: WorkerSettings, kind: TaskKind, directory: Path) -> HostAttributes:
+def _build_host_attributes(settings: Settings, kind: TaskKind, directory: Path) -> HostAttributes:
     """Detect this host's attributes, and apply the overrides from the settings."""
     targets = ("local",) if kind is TaskKind.JOB else ()
-    roots = LocalAccess.from_settings(settings).list_advertised_roots() if isinstance(settings, Settings) else None
+    roots = LocalAccess.from_settings(settings).list_advertised_roots()
     found = detect_host_attributes(
         software=settings.software, labels=settings.labels, targets=targets, directory=directory
     )
@@ -199,7 +199,7 @@ def _build_host_attributes(settings: WorkerSettings, kind: TaskKind, directory: 
         "cores": settings.cpus, "memory_mib": settings.memory // MIB, "gpus": len(settings.gpus),
         "build": settings.build,
     }  # fmt: skip
-    found = found.model_copy(update={"file_roots": roots if len(roots or ()) <= MAX_FILE_ROOTS else None})
+    found = found.model_copy(update={"file_roots": roots if len(roots) <= MAX_FILE_ROOTS else None})
     return found.model_copy(update={name: value for name, value in overrides.items() if value})
 
 

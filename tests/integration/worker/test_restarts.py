@@ -26,7 +26,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import ReportBatch
 from warrener.runtime import crash_points
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.persistence.spool import DirectoryWorkerStorage
+from warrener.worker.persistence.spool import WorkerStorage
 
 
 @virtual_time
@@ -193,7 +193,7 @@ async def test_claimed_attempt_is_spooled_until_receipt(tmp_path: Path) -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     site = SiteLayout("s1", tmp_path)
     directory = site.get_spool_dir("w1")  # type: ignore[arg-type]
-    async with WorkerHarness(scheduler, executor, site, spool=DirectoryWorkerStorage(directory)):
+    async with WorkerHarness(scheduler, executor, site, spool=WorkerStorage(directory)):
         await dispatch_and_grant(scheduler)
         report = await scheduler.next_report()
         assert list_spooled(directory) == [report.ref]

@@ -25,7 +25,7 @@ from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.instance_context import WorkerDependencies, WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, WorkerIdentity
-from warrener.worker.persistence.spool import DirectoryWorkerStorage, SpooledReport
+from warrener.worker.persistence.spool import SpooledReport, WorkerStorage
 from warrener.worker.protocol import log_sender as printed
 from warrener.worker.protocol import reports as direct
 from warrener.worker.protocol.log_sender import LogSender
@@ -125,7 +125,7 @@ def entry(n: int, output: str) -> SpooledReport:
 
 
 async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path) -> None:
-    spool = DirectoryWorkerStorage(small_disk / "spool")
+    spool = WorkerStorage(small_disk / "spool")
     await spool.load()
     ballast = small_disk / "ballast"
     with pytest.raises(OSError, match="No space left"):
@@ -154,7 +154,7 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
 
 
 async def test_spool_recovers_from_partial_write_on_full_disk(small_disk: Path) -> None:
-    spool = DirectoryWorkerStorage(small_disk / "spool")
+    spool = WorkerStorage(small_disk / "spool")
     await spool.load()
     entries = [entry(n, "x" * 60_000) for n in range(20)]
     await spool.put(entries[:1])

@@ -18,7 +18,7 @@ import os
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from contextvars import ContextVar
 from typing import Any, Literal, Self
 
@@ -155,9 +155,7 @@ class _OutputCapture:
     def __init__(self) -> None:
         self.forwarder: _LogForwarder | None = None
         self._users = 0
-        self._real: tuple[Any, Any] = (None, None)
-        self._handler: logging.Handler | None = None
-        self._original_handlers: list[logging.Handler] = []
+        self._installed = ExitStack()
 
     def start(self) -> None:
         self._users += 1
@@ -165,27 +163,19 @@ class _OutputCapture:
             return
         forwarder = self.forwarder = _LogForwarder()
         root = logging.getLogger()
-        self._real = sys.stdout, sys.stderr
-        sys.stdout, sys.stderr = (
-            _CapturedStdStream(forwarder, "stdout", sys.stdout),
-            _CapturedStdStream(forwarder, "stderr", sys.stderr),
-        )
-        self._original_handlers = list(root.handlers)
-        for handler in self._original_handlers:
+        self._installed.enter_context(redirect_stdout(_CapturedStdStream(forwarder, "stdout", sys.stdout)))
+        self._installed.enter_context(redirect_stderr(_CapturedStdStream(forwarder, "stderr", sys.stderr)))
+        for handler in root.handlers:
             handler.addFilter(_is_outside_call)
-        self._handler = _TaskLogHandler(forwarder)
-        root.addHandler(self._handler)
+            self._installed.callback(handler.removeFilter, _is_outside_call)
+        root.addHandler(task_handler := _TaskLogHandler(forwarder))
+        self._installed.callback(root.removeHandler, task_handler)
 
     def stop(self) -> None:
         self._users -= 1
-        if self._users:
-            return
-        self.forwarder = None
-        sys.stdout, sys.stderr = self._real
-        for handler in self._original_handlers:
-            handler.removeFilter(_is_outside_call)
-        if self._handler is not None:
-            logging.getLogger().removeHandler(self._handler)
+        if not self._users:
+            self.forwarder = None
+            self._installed.close()
 
 
 _capture = _OutputCapture()

@@ -158,7 +158,7 @@ class _FunctionSubprocess:
         self._rlimit_marker = int(marker[:14], 16)
         # There is no race, because the process runs no function until it gets a request.
         set_process_marker(self._process.pid, self._rlimit_marker)
-        self._socket: socket.socket | None = parent_socket
+        self._socket = parent_socket
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._imports = imports
         self.idle_timer: asyncio.TimerHandle | None = None
@@ -225,9 +225,8 @@ class _FunctionSubprocess:
             os.killpg(self._process.pid, signal.SIGKILL)
         if self._streams is not None:
             self._streams[1].close()
-        elif self._socket is not None:
+        else:
             self._socket.close()
-        self._socket = None
         self._log_pipes.close()
         with suppress(RuntimeError):  # If no thread can be started, Python reaps the process later.
             threading.Thread(target=self._reap, name="warrener-reaper", daemon=True).start()

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-import sys
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from warrener.scheduling.attempt_progress import sanitize_progress_message, update_progress
-from warrener.worker.functions import process_globals
+from warrener.worker.functions.log_capture import current_assignment
 
-if TYPE_CHECKING:
-    from warrener.worker.executor import AssignedAttempt
+previous_progress_line = ""
+"""In a subprocess, the last progress of the previous attempt."""
+progress_callback: Callable[[float | None, str], None] | None = None
+"""In a subprocess, sends the progress of the current call to the worker."""
 
 
 def report_call_progress(fraction: float | None, message: str) -> bool:
     """Record the progress of the `call` task that is running in this context, and return whether there is one."""
     message = sanitize_progress_message(message)
-    if (assignment := _get_current_assignment()) is not None:
+    if (assignment := current_assignment.get()) is not None:
         assignment.progress = update_progress(assignment.progress, fraction, message, time.monotonic())
-    elif process_globals.progress_callback is not None:
-        process_globals.current_progress = (fraction, message)
-        process_globals.progress_callback()
+    elif progress_callback is not None:
+        progress_callback(fraction, message)
     else:
         return False
     return True
@@ -28,12 +28,6 @@ def report_call_progress(fraction: float | None, message: str) -> bool:
 
 def get_previous_call_progress() -> str | None:
     """Return the last progress line of the previous attempt, or `None` outside a `call` task."""
-    if (assignment := _get_current_assignment()) is not None:
+    if (assignment := current_assignment.get()) is not None:
         return assignment.dispatch.progress
-    return process_globals.previous_progress_line if process_globals.progress_callback else None
-
-
-def _get_current_assignment() -> AssignedAttempt | None:
-    # Look the module up instead of importing it, because a subprocess does not need the worker's libraries.
-    log_capture = sys.modules.get("warrener.worker.functions.log_capture")
-    return None if log_capture is None else log_capture.current_assignment.get()
+    return previous_progress_line if progress_callback else None

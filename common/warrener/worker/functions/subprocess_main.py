@@ -27,7 +27,7 @@ from typing import IO, Any
 
 from warrener.core import system
 from warrener.worker import results
-from warrener.worker.functions import process_globals, progress  # noqa: F401 - `warrener.progress` looks it up
+from warrener.worker.functions import progress
 from warrener.worker.functions.log_capture import LOG_FORMAT
 from warrener.worker.functions.registry import RegisteredFunction, list_worker_tasks, register_functions
 
@@ -72,6 +72,7 @@ class _FunctionCallServer:
         self._socket, self._reader = sock, reader
         self._owner_pid = os.getpid()
         self._send_lock = threading.Lock()
+        self._progress: tuple[float | None, str] | None = None
         self._progress_sent_s = 0.0
         self._runner = asyncio.Runner()
 
@@ -90,7 +91,7 @@ class _FunctionCallServer:
             self.send({"load_error": results.format_exception(error)})
             return
         self.send({"ready": True})
-        process_globals.progress_callback = self._send_progress
+        progress.progress_callback = self._send_progress
         first_bytes = system.read_resident_bytes(os.getpid())
         while (request := self._read()) is not None:
             reply = self._execute(functions, request)
@@ -101,7 +102,7 @@ class _FunctionCallServer:
             self.send(reply | {"needs_restart": needs_restart})
 
     def _execute(self, functions: dict[str, RegisteredFunction], request: dict[str, Any]) -> dict[str, Any]:
-        process_globals.previous_progress_line, process_globals.current_progress = request["progress"], None
+        progress.previous_progress_line, self._progress = request["progress"], None
         try:
             output = functions[request["body"]["function"]].prepare(request["body"], request["pickle_key"])()
             if inspect.isawaitable(output):
@@ -116,7 +117,7 @@ class _FunctionCallServer:
             "output": result.output,
             "exit_code": result.exit_code,
             "blames_host": result.blames_host,
-            "progress": process_globals.current_progress,
+            "progress": self._progress,
         }
 
     def _read(self) -> Any:
@@ -132,12 +133,13 @@ class _FunctionCallServer:
             with self._send_lock:
                 self._socket.sendall(FRAME_LENGTH.pack(len(raw)) + raw)
 
-    def _send_progress(self) -> None:
+    def _send_progress(self, fraction: float | None, message: str) -> None:
         """Send the current progress, with a rate limit. The final reply always includes the latest value."""
+        self._progress = fraction, message
         now_s = time.monotonic()
         if now_s >= self._progress_sent_s + PROGRESS_INTERVAL_S:
             self._progress_sent_s = now_s
-            self.send({"progress": process_globals.current_progress})
+            self.send({"progress": self._progress})
 
 
 async def _await_value(output: Any) -> Any:

@@ -7,7 +7,6 @@ import inspect
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -114,7 +113,7 @@ class FunctionCallExecutor:
 
     kind = TaskKind.CALL
 
-    def __init__(self, worker: Worker, thread_pool: Executor) -> None:
+    def __init__(self, worker: Worker, thread_pool: FunctionThreadPool) -> None:
         self._worker = worker
         self._thread_pool = thread_pool
         self._loop = FunctionEventLoop()

@@ -123,17 +123,12 @@ class Journal:
         self._compact_at_bytes = 2 * len(data) + COMPACTION_BYTES
 
 
-def read_journal(path: Path) -> dict[str, bytes]:
-    """Return the entries of a journal without changing any file. Unreadable parts are logged and skipped.
+def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
+    """Return the entries of a journal, and whether the file could be read to its end. Damaged records are skipped.
 
     Raises:
         OSError: If the file may be intact but cannot be read now, for example for lack of file descriptors.
     """
-    return _read_entries(path)[0]
-
-
-def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
-    """Return the entries of a journal, and whether the file could be read to its end."""
     entries: dict[str, bytes] = {}
     damaged, is_complete = 0, True
     try:

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import structlog
 from pydantic import ValidationError
@@ -47,53 +47,11 @@ class SpooledReport(MessageModel):
         return self.report.ref
 
 
-class WorkerStorage(Protocol):
-    """All persistent storage of a worker. Failures raise `OSError`.
-
-    A worker uses its spool directory at the site. The simulation replaces that with storage in memory.
-    """
-
-    async def load(self) -> Sequence[SpooledReport]:
-        """Return all stored reports."""
-        ...
-
-    async def put(self, entries: Sequence[SpooledReport]) -> None:
-        """Store reports so that they survive any crash, replacing any earlier entry for the same attempt."""
-        ...
-
-    async def delete(self, refs: Sequence[AttemptRef]) -> None:
-        """Delete the reports of these attempts, ignoring those that do not exist."""
-        ...
-
-    async def list_instances(self) -> Sequence[EndedWorkerInstance]:
-        """Return the saved tokens with which the worker proves that its earlier processes have ended."""
-        ...
-
-    async def save_instance(self, instance: EndedWorkerInstance) -> None:
-        """Save the token with which a later process can prove that this one has ended. A host crash may lose it."""
-        ...
-
-    async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
-        """Delete the saved tokens of these earlier worker processes."""
-        ...
-
-    async def open_attempt_table(self) -> SliceableByteBuffer:
-        """Return the buffer for the attempt table (see `running_attempts.py`). Its content outlives the process."""
-        ...
-
-    async def load_limit(self) -> WorkerSlotLimit | None:
-        """Return the saved slot limit (see `warrener.worker.host.slot_limiter`), or `None` if there is none."""
-        ...
-
-    async def save_limit(self, limit: WorkerSlotLimit) -> None:
-        """Replace the saved slot limit. It may be lost if the host crashes."""
-        ...
-
-
-class DirectoryWorkerStorage:
+class WorkerStorage:
     """Keeps a worker's unacknowledged reports and its other persistent state in a directory.
 
-    Disk I/O runs in threads, and reports that are stored together share one sync.
+    Disk I/O runs in threads, and reports that are stored together share one sync. Failures raise `OSError`. The
+    simulation replaces this with storage in memory.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -101,31 +59,40 @@ class DirectoryWorkerStorage:
         self._journal = Journal(directory / JOURNAL_FILE)
 
     async def load(self) -> Sequence[SpooledReport]:
+        """Return all stored reports."""
         return await self._read("report/", SpooledReport)
 
     async def put(self, entries: Sequence[SpooledReport]) -> None:
+        """Store reports so that they survive any crash, replacing any earlier entry for the same attempt."""
         await self._write({f"report/{entry.ref.file_name}": entry for entry in entries}, sync=True)
 
     async def delete(self, refs: Sequence[AttemptRef]) -> None:
+        """Delete the reports of these attempts, ignoring those that do not exist."""
         # Deletions are not synced. A report that reappears after a power failure is just sent and acknowledged again.
         await self._write({f"report/{ref.file_name}": None for ref in refs})
 
     async def list_instances(self) -> Sequence[EndedWorkerInstance]:
+        """Return the saved tokens with which the worker proves that its earlier processes have ended."""
         return await self._read("instance/", EndedWorkerInstance)
 
     async def save_instance(self, instance: EndedWorkerInstance) -> None:
+        """Save the token with which a later process can prove that this one has ended. A host crash may lose it."""
         await self._write({f"instance/{instance.instance_id}": instance})
 
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
+        """Delete the saved tokens of these earlier worker processes."""
         await self._write({f"instance/{instance_id}": None for instance_id in instance_ids})
 
     async def open_attempt_table(self) -> SliceableByteBuffer:
+        """Return the buffer for the attempt table (see `running_attempts.py`). Its content outlives the process."""
         return await asyncio.to_thread(open_attempt_table, self._directory)
 
     async def load_limit(self) -> WorkerSlotLimit | None:
+        """Return the saved slot limit (see `warrener.worker.host.slot_limiter`), or `None` if there is none."""
         return next(iter(await self._read("limit", WorkerSlotLimit)), None)
 
     async def save_limit(self, limit: WorkerSlotLimit) -> None:
+        """Replace the saved slot limit. It may be lost if the host crashes."""
         await self._write({"limit": None if limit.slots is None else limit})
 
     async def _read(self, prefix: str, model: type[ModelT]) -> list[ModelT]:

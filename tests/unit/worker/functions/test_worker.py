@@ -209,7 +209,7 @@ def test_failed_thread_start_drops_call_and_keeps_pool_capacity(monkeypatch: pyt
     with monkeypatch.context() as full:
         full.setattr(threading.Thread, "start", refuse)
         with pytest.raises(RuntimeError):
-            threads.submit(pytest.fail, "it ran after all")
+            threads.submit(lambda: pytest.fail("it ran after all"))
     assert threads.submit(lambda: 7).result(30) == 7
     threads.shutdown()
 

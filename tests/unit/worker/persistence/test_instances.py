@@ -13,14 +13,14 @@ from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import WorkerRestartHistory
-from warrener.worker.persistence.spool import DirectoryWorkerStorage, WorkerStorage
+from warrener.worker.persistence.spool import WorkerStorage
 
 REF = AttemptRef(RunId("0" * 16), 0, 1)
 
 
 @pytest.fixture(params=["directory", "memory"])
 def spool(request: pytest.FixtureRequest, tmp_path: Path) -> WorkerStorage:
-    return DirectoryWorkerStorage(tmp_path / "spool") if request.param == "directory" else MemorySpool()
+    return WorkerStorage(tmp_path / "spool") if request.param == "directory" else MemorySpool()
 
 
 async def start_instance(spool: WorkerStorage, instance_id: str) -> WorkerRestartHistory:
@@ -60,16 +60,16 @@ async def test_deleted_instances_are_not_reported_again(spool):
 
 
 async def test_corrupt_instance_file_is_ignored(tmp_path):
-    first = await start_instance(DirectoryWorkerStorage(tmp_path), "b1")
+    first = await start_instance(WorkerStorage(tmp_path), "b1")
     await first.save_token(REF, "a" * 32)
     (tmp_path / "journal").write_text("{")
-    assert (await start_instance(DirectoryWorkerStorage(tmp_path), "b2")).list_ended(leaving=False) == []
+    assert (await start_instance(WorkerStorage(tmp_path), "b2")).list_ended(leaving=False) == []
 
 
 async def test_concurrent_grants_save_only_first_token(tmp_path):
-    instance = await start_instance(DirectoryWorkerStorage(tmp_path), "b1")
+    instance = await start_instance(WorkerStorage(tmp_path), "b1")
     async with asyncio.TaskGroup() as grants:
         for number in range(20):
             grants.create_task(instance.save_token(REF._replace(n=number), "a" * 32))
-    (proof,) = (await start_instance(DirectoryWorkerStorage(tmp_path), "b2")).list_ended(leaving=False)
+    (proof,) = (await start_instance(WorkerStorage(tmp_path), "b2")).list_ended(leaving=False)
     assert proof.ref == REF

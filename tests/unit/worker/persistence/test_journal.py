@@ -16,8 +16,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.spool import read_journal
 from warrener.worker.persistence import journal as journal_module
-from warrener.worker.persistence.journal import Journal, read_journal
+from warrener.worker.persistence.journal import Journal
 
 KEYS = "abc"
 

@@ -6,13 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.spool import read_journal
 from tests.support.worker_harness import make_spooled_report
-from warrener.worker.persistence.journal import Journal, read_journal
-from warrener.worker.persistence.spool import JOURNAL_FILE, DirectoryWorkerStorage
+from warrener.worker.persistence.journal import Journal
+from warrener.worker.persistence.spool import JOURNAL_FILE, WorkerStorage
 
 
 async def test_spool_directory_is_accessible_only_to_owner(tmp_path: Path) -> None:
-    await DirectoryWorkerStorage(tmp_path / "spool" / "w1").put([make_spooled_report(0)])
+    await WorkerStorage(tmp_path / "spool" / "w1").put([make_spooled_report(0)])
     assert (tmp_path / "spool" / "w1").stat().st_mode & 0o077 == 0
 
 
@@ -20,6 +21,6 @@ async def test_spool_directory_is_accessible_only_to_owner(tmp_path: Path) -> No
 async def test_invalid_entry_is_discarded_and_others_are_loaded(tmp_path: Path, content: bytes) -> None:
     Journal(tmp_path / JOURNAL_FILE).write({"report/x": content}, sync=False)
     report = make_spooled_report(1, "two\nlines")
-    await DirectoryWorkerStorage(tmp_path).put([report])
-    assert list(await DirectoryWorkerStorage(tmp_path).load()) == [report]
+    await WorkerStorage(tmp_path).put([report])
+    assert list(await WorkerStorage(tmp_path).load()) == [report]
     assert len(read_journal(tmp_path / JOURNAL_FILE)) == 1
