@@ -12,6 +12,7 @@ from typing import Any
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import make_job_worker
 from warrener.api.tasks import TaskView
+from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.files.base import MissingContentError
@@ -59,7 +60,7 @@ class CacheHarness(EventsHarness):
         """Forget everything that the worker has only in memory."""
         access = LocalAccess(trusts_workflows=True)
         host = LocalJobHost(self.site, access)
-        self._files = JobFiles(host, SiteFiles(self.site), access, UrlInputFetcher(self.site))
+        self._files = JobFiles(host, SiteFiles(self.site), access, UrlInputFetcher(SiteSettings()))
 
     @property
     def gateway(self) -> GatewayContext:

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.attempts import get_command_pid
 from tests.support.waiting import wait_until
+from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.task_kinds import TaskKind
@@ -41,7 +42,7 @@ class JobExecutorHarness:
         self.target = target or LocalTarget(self.site.attempts_dir)
         self.access = LocalAccess(forbidden=(self.site.root, self.secrets), trusts_workflows=True)
         host = LocalJobHost(self.site, self.access)
-        self.files = JobFiles(host, SiteFiles(self.site), self.access, UrlInputFetcher(self.site))
+        self.files = JobFiles(host, SiteFiles(self.site), self.access, UrlInputFetcher(SiteSettings()))
         self.executor = JobExecutor(
             self.target, self.secrets, site=self.site, worker=WorkerName(name), files=self.files
         )

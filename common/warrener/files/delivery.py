@@ -39,6 +39,7 @@ from warrener.files.directory_store import (
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
 from warrener.fs.safe_io import (
+    Descriptor,
     close_on_fork,
     open_directory,
     open_regular_file,
@@ -372,31 +373,19 @@ def _get_record_name(directory: Path, project_dir: Path) -> str:
     return hashlib.sha256(os.fsencode(place)).hexdigest()[:16]
 
 
-@contextmanager
-def _open_path(directory: Path, *, create: bool = False) -> Iterator[int]:
-    """Yield a descriptor of a directory. No link is followed, in case one was created after the path was checked."""
+def _open_path(directory: Path, *, create: bool = False) -> Descriptor:
+    """Open a directory. No link is followed, in case one was created after the path was checked."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-    descriptor = None
+    root, *names = directory.parts
     try:
-        for depth, name in enumerate(parts := directory.parts, start=1):
-            mode = flags if depth == len(parts) else flags | system.O_SEARCH
-            try:
-                child = os.open(name, mode, dir_fd=descriptor)
-            except FileNotFoundError:
-                if not create:
-                    raise
-                with suppress(FileExistsError):
-                    os.mkdir(name, dir_fd=descriptor)
-                child = os.open(name, mode, dir_fd=descriptor)
-            if descriptor is not None:
-                os.close(descriptor)
-            descriptor = child
+        current = Descriptor(os.open(root, flags | system.O_SEARCH if names else flags))
+        for depth, name in enumerate(names, start=1):
+            mode = flags if depth == len(names) else flags | system.O_SEARCH
+            with current as parent:
+                if create and not os.access(name, os.F_OK, dir_fd=parent):
+                    with suppress(FileExistsError):
+                        os.mkdir(name, dir_fd=parent)
+                current = Descriptor(os.open(name, mode, dir_fd=parent))
     except OSError as error:
-        if descriptor is not None:
-            os.close(descriptor)
         raise OSError(error.errno, error.strerror, str(directory)) from None
-    assert descriptor is not None
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
+    return current

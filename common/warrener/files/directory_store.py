@@ -11,7 +11,6 @@ does not match its key is deleted, and is then missing like any other.
 
 from __future__ import annotations
 
-import errno
 import hashlib
 import os
 import secrets
@@ -27,7 +26,7 @@ from typing import NamedTuple
 from warrener.core.system import try_reflink
 from warrener.files.digests import DigestCache, get_signature, lock, read_chunks
 from warrener.files.manifest import KEY_PATTERN, Entry
-from warrener.fs.safe_io import open_regular_fd
+from warrener.fs.safe_io import fsync_path, open_regular_fd
 
 MIN_LINKED_BYTES = 16 * 1024 * 1024
 """The size from which a job gets a hard link instead of a copy, unless the file system can clone files."""
@@ -147,7 +146,7 @@ class DirectoryStore:
             return
         for path in (*paths, *{path.rpartition("/")[0] for path in paths}):
             with suppress(FileNotFoundError):
-                _sync(path)
+                fsync_path(path)
 
     def check_out(self, entry: Entry, path: Path | str, *, may_link: bool) -> bool:
         """Create a regular file with an entry's content, mode and time, and return whether it is a hard link.
@@ -235,7 +234,7 @@ class DirectoryStore:
         if stats.st_size < MIN_LINKED_BYTES:
             os.fchmod(descriptor, stat.S_IMODE(stats.st_mode) & 0o111 | 0o444)
         else:
-            _sync(temporary)  # After a power failure, the remembered digest must not describe unwritten data.
+            fsync_path(temporary)  # After a power failure, the remembered digest must not describe unwritten data.
         _create_parent(path)
         with self.digests.keep_digest(descriptor, key[:64]):
             os.rename(temporary, path)
@@ -303,17 +302,6 @@ def _has_metadata(path: Path, entry: Entry) -> bool:
     except OSError:
         return False
     return (stats.st_mode & 0o777, stats.st_mtime_ns, stats.st_size) == (entry.mode, entry.mtime_ns, entry.size_bytes)
-
-
-def _sync(path: Path | str) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
-            raise
-    finally:
-        os.close(descriptor)
 
 
 def fold_path(path: str) -> str:

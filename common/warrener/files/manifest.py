@@ -370,15 +370,8 @@ def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
         paths: Relative paths without wildcards.
         names: Relative paths in which `*` stands for any characters except `/`.
     """
-    requested = {PurePosixPath(name).parts for name in names}
-    patterns = [name_parts for name_parts in requested if "*" in "".join(name_parts)]
-    prefixes = {name_parts[:length] for name_parts in requested for length in range(1, len(name_parts) + 1)}
-    return any(
-        parts in prefixes
-        or any(parts[:length] in requested for length in range(1, len(parts)))
-        or any(all(map(matches_glob, pattern, parts)) for pattern in patterns)
-        for parts in (PurePosixPath(path).parts for path in paths)
-    )
+    patterns = PathPatterns(str(PurePosixPath(name)) for name in names)
+    return any(patterns.overlaps(str(PurePosixPath(path))) for path in paths)
 
 
 def may_overlap(first: str, second: str) -> bool:

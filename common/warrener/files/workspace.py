@@ -45,6 +45,7 @@ from warrener.files.manifest import (
     parse_entry,
 )
 from warrener.fs.safe_io import (
+    Descriptor,
     open_directory,
     open_regular_fd,
     open_regular_file,
@@ -658,12 +659,9 @@ def _refresh(path: Path | str) -> os.stat_result | None:
     A job may have run on another node. NFS caches the status of what this host has seen before, including the absence
     of a directory's entries, for up to a minute. Only opening it makes the client ask the server again.
     """
-    with suppress(OSError):
-        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
-        try:
-            return os.fstat(descriptor)
-        finally:
-            os.close(descriptor)
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
+    with suppress(OSError), Descriptor(os.open(path, flags)) as descriptor:
+        return os.fstat(descriptor)
     return None
 
 

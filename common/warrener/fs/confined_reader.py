@@ -6,14 +6,13 @@ directory, and both the number of files and their total size are limited.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.core.validation_messages import format_name
-from warrener.fs.safe_io import open_directory, read_regular_file
+from warrener.fs.safe_io import open_parent, read_regular_file
 
 MAX_FILE_BYTES = 64 * 1024 * 1024
 """The maximum size of one file."""
@@ -103,10 +102,7 @@ class ConfinedFileReader:
     def _read_bytes(self, parts: tuple[str, ...]) -> bytes:
         if not parts:
             raise IsADirectoryError(21, "it is a directory")
-        with contextlib.ExitStack() as stack:
-            dir_fd = stack.enter_context(open_directory(self.path))
-            for part in parts[:-1]:
-                dir_fd = stack.enter_context(open_directory(part, parent_fd=dir_fd))
+        with open_parent(self.path, "/".join(parts)) as dir_fd:
             return read_regular_file(parts[-1], min(MAX_FILE_BYTES, self._bytes_left), dir_fd=dir_fd)
 
 

@@ -101,7 +101,11 @@ def get_filesystem_time_s(directory: Path | int) -> float:
 
 def open_regular_fd(path: Path | str, *, dir_fd: int | None = None) -> Descriptor:
     """Open a regular file for reading. Raises `OSError`, without blocking, for a symlink or any other file type."""
-    descriptor = os.open(path, _READ_FLAGS, dir_fd=dir_fd)
+    return _open_regular(path, _READ_FLAGS, dir_fd)
+
+
+def _open_regular(path: Path | str, flags: int, dir_fd: int | None) -> Descriptor:
+    descriptor = os.open(path, flags, 0o600, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
         raise OSError(errno.EINVAL, "it is not a file", str(path))
@@ -144,13 +148,9 @@ def read_regular_file(path: Path | str, max_bytes: int, *, dir_fd: int | None = 
     return data
 
 
-def open_for_append(name: Path | str, *, dir_fd: int | None = None) -> int:
+def open_for_append(name: Path | str, *, dir_fd: int | None = None) -> Descriptor:
     """Open or create a regular file for appending. Raises `OSError` for a symlink or any other file type."""
-    descriptor = os.open(name, _APPEND_FLAGS, 0o600, dir_fd=dir_fd)
-    if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-        os.close(descriptor)
-        raise OSError(errno.EINVAL, "it is not a file", str(name))
-    return descriptor
+    return _open_regular(name, _APPEND_FLAGS, dir_fd)
 
 
 def write_new_file(name: str, data: bytes, *, dir_fd: int | None = None, sync: bool = False) -> None:
@@ -160,6 +160,16 @@ def write_new_file(name: str, data: bytes, *, dir_fd: int | None = None, sync: b
             data = data[os.write(descriptor, data) :]
         if sync:
             os.fsync(descriptor)
+
+
+def fsync_path(path: Path | str) -> None:
+    """Flush a file, or a directory's entries, to disk if its file system supports that."""
+    with Descriptor(os.open(path, os.O_RDONLY | os.O_CLOEXEC)) as descriptor:
+        try:
+            os.fsync(descriptor)
+        except OSError as error:
+            if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
+                raise
 
 
 def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, sync: bool = False) -> None:

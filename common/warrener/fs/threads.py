@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -13,8 +12,6 @@ from typing import ParamSpec, TypeVar
 P = ParamSpec("P")
 T = TypeVar("T")
 _cancelled: ContextVar[list[bool] | None] = ContextVar("cancelled", default=None)
-_STEP_BATCH_S = 0.02
-"""Short steps are run together for this long, because switching threads costs more than they do."""
 
 
 async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -33,17 +30,6 @@ def raise_if_cancelled() -> None:
     """Raise `asyncio.CancelledError` in a function of `run_in_thread` whose caller has been cancelled."""
     if _cancelled.get():
         raise asyncio.CancelledError
-
-
-async def run_in_steps(steps: Iterator[None]) -> None:
-    """Run a generator of blocking work in a thread. A cancellation waits only for the current step."""
-
-    def advance() -> bool:
-        until_s = time.monotonic() + _STEP_BATCH_S
-        return any(time.monotonic() >= until_s for _ in steps)
-
-    while await run_in_thread(advance):
-        pass
 
 
 @asynccontextmanager

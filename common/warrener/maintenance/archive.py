@@ -27,7 +27,7 @@ from pathlib import Path
 from cachetools import FIFOCache
 
 from warrener.db.rows.retention import ArchiveRow
-from warrener.fs.safe_io import get_filesystem_time_s
+from warrener.fs.safe_io import fsync_path, get_filesystem_time_s
 
 _SUFFIX = ".jsonl.gz"
 _MAX_FILE_BYTES = 1 << 28
@@ -189,12 +189,3 @@ def _wait_for_writer(handle: int) -> None:
     with suppress(OSError):
         fcntl.flock(handle, fcntl.LOCK_SH)
         fcntl.flock(handle, fcntl.LOCK_UN)
-
-
-def fsync_path(path: Path) -> None:
-    """Flush a file, or a directory's entries, to disk."""
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -30,7 +30,7 @@ from warrener.targets.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, l
 RunVerdict = Literal["finished", "expired", "deleted", "unknown"]
 """Whether a finished run is kept, is not kept, is being deleted with its logs, or is not in the database."""
 
-_RUN_PATTERN = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})(?:-\d{1,9}-\d{1,9})?")
+_RUN_PATTERN = re.compile(r"([0-9a-hjkmnp-tv-z]{16})(?:-\d{1,9}-\d{1,9})?")
 _ENVIRONMENT_PATTERN, _CODE_PATTERN = re.compile(r"[0-9a-f]{32}"), re.compile(r"[0-9a-f]{64}")
 _UNRECORDED_USE_S = 7 * 86_400.0
 """How long an environment counts as used after its usage markers have disappeared."""

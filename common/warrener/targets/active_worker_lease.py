@@ -143,7 +143,8 @@ class FailoverLeaseDirectory:
                 os.rename("heartbeat", f".{secrets.token_hex(8)}", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
                 write_atomically(dir_fd, "heartbeat", payload.encode())
             except OSError:  # The disk may be full, but appending one byte usually still works.
-                _append(dir_fd, b" ")
+                with open_for_append("heartbeat", dir_fd=dir_fd) as file:
+                    os.write(file, b" ")  # This changes the content, and readers ignore trailing spaces.
         now_s = self.heartbeat_file.stat().st_mtime  # All these times come from the file system's clock.
         standbys = [(entry.name, entry.stat().st_mtime) for entry in (self.directory / "standbys").glob("[!.]*")]
         return sorted(name for name, at_s in standbys if now_s - at_s < _STANDBY_TTL_S)
@@ -169,12 +170,3 @@ class FailoverLeaseDirectory:
     def _list_tokens(self) -> list[int]:
         names = os.listdir(self.directory)  # noqa: PTH208 - only the names are needed
         return [int(name) for name in names if _TOKEN.fullmatch(name)]
-
-
-def _append(directory: int, data: bytes) -> None:
-    """Append bytes to the heartbeat file, so that its content changes. Readers ignore trailing spaces."""
-    file = open_for_append("heartbeat", dir_fd=directory)
-    try:
-        os.write(file, data)
-    finally:
-        os.close(file)

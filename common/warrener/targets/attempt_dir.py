@@ -30,6 +30,7 @@ from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system import sync_filesystem
 from warrener.fs.safe_io import (
+    Descriptor,
     get_filesystem_time_s,
     open_directory,
     open_parent,
@@ -38,7 +39,7 @@ from warrener.fs.safe_io import (
     write_atomically,
     write_new_file,
 )
-from warrener.fs.tree_removal import empty_trash, move_to_trash
+from warrener.fs.tree_removal import empty_trash, move_to_trash, remove_tree
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobResourceUsage, JobStepResult
 from warrener.targets.processes import (
@@ -312,15 +313,10 @@ def encode_records(records: Sequence[str]) -> bytes:
     return os.fsencode("\0".join([*records, ""]))
 
 
-@contextlib.contextmanager
-def open_secrets_pipe(job: Job) -> Iterator[int]:
-    """Yield a descriptor from which `runner.read_secrets` reads the job's secrets."""
+def open_secrets_pipe(job: Job) -> Descriptor:
+    """Return a descriptor from which `runner.read_secrets` reads the job's secrets."""
     records = [f"{name}={value}" for name, value in job.secrets.items()]
-    file = system.open_input_pipe(encode_records([*records, ""]) if records else b"")
-    try:
-        yield file
-    finally:
-        os.close(file)
+    return Descriptor(system.open_input_pipe(encode_records([*records, ""]) if records else b""))
 
 
 # ── Existing attempts ──
@@ -553,15 +549,9 @@ def write_stop_reason(directory: Path, reason: str) -> None:
 
 def remove_attempt_dir(directory: Path) -> None:
     """Remove an attempt's files. The directory is renamed first, so that a partly removed attempt is never listed."""
-    renamed = f"{os.path.dirname(directory)}/.old-{directory.name}-{os.getpid()}"
-    with contextlib.suppress(FileNotFoundError):
-        os.rename(directory, renamed)
-    for leftover in (renamed, get_output_dir(directory)):
-        try:
-            _remove_files(leftover)
-        except OSError:
-            with contextlib.suppress(RecursionError):  # A job can nest directories arbitrarily deep.
-                shutil.rmtree(leftover, ignore_errors=True)
+    remove_tree(str(directory))
+    with contextlib.suppress(OSError):
+        remove_tree(get_output_dir(directory))
 
 
 def set_aside_attempt_dir(directory: Path) -> Sequence[Path]:
@@ -574,18 +564,6 @@ def set_aside_attempt_dir(directory: Path) -> Sequence[Path]:
         with contextlib.suppress(FileNotFoundError):
             renamed.append(source.rename(directory.with_name(f".old-{secrets.token_hex(8)}")))
     return renamed
-
-
-def _remove_files(directory: str) -> None:
-    """Remove a directory that contains only files, which is the common case, in half the time that `rmtree` takes.
-
-    Raises:
-        OSError: If the directory contains a subdirectory.
-    """
-    with open_directory(directory) as dir_fd:
-        for name in os.listdir(dir_fd):
-            os.unlink(name, dir_fd=dir_fd)
-    os.rmdir(directory)
 
 
 def _remove_unfinished(directory: Path) -> None:

@@ -57,17 +57,12 @@ def is_alive(process: ProcessIdentity) -> bool:
 async def wait_readable(descriptor: int) -> None:
     """Wait until a descriptor is readable or its other end is closed."""
     loop = asyncio.get_running_loop()
-    ready = loop.create_future()
-    loop.add_reader(descriptor, _set_ready, ready)
+    ready = asyncio.Event()
+    loop.add_reader(descriptor, ready.set)
     try:
-        await ready
+        await ready.wait()
     finally:
         loop.remove_reader(descriptor)
-
-
-def _set_ready(ready: asyncio.Future[None]) -> None:
-    if not ready.done():
-        ready.set_result(None)
 
 
 def kill_leftovers(runner: ProcessIdentity, env_markers: AbstractSet[bytes], marker: int) -> None:

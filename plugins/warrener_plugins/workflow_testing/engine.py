@@ -176,7 +176,7 @@ async def _start(group: asyncio.TaskGroup, services: Sequence[_Service]) -> list
 
 async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
     site, access = get_site(settings), LocalAccess.from_settings(settings)
-    urls = UrlInputFetcher(site, settings)
+    urls = UrlInputFetcher(settings)
     with (
         closing(LocalTarget(site.attempts_dir)) as target,
         closing(LocalJobHost(site, access, settings.host)) as host,

@@ -29,8 +29,8 @@ from warrener.core.errors import InvalidRequestError
 from warrener.db.backup import back_up_store, require_store_unused, restore_store
 from warrener.db.migrations import get_newest_revision
 from warrener.db.store import open_store
-from warrener.fs.safe_io import read_bytes, read_text_limited
-from warrener.maintenance.archive import copy_archive, fsync_path
+from warrener.fs.safe_io import fsync_path, read_bytes, read_text_limited
+from warrener.maintenance.archive import copy_archive
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
 
 SERVER_DIR = "server"

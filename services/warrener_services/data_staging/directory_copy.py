@@ -18,6 +18,7 @@ from typing import Final
 
 import structlog
 
+from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.transfers.base import (
     RETRY_DELAYS_S,
@@ -168,28 +169,19 @@ class _DirectoryCopy:
         self, files: Sequence[DirectoryManifestEntry], staging_dir: str
     ) -> dict[str, TransferredFile]:
         """Transfer files concurrently. The first failure cancels the other transfers and is raised."""
-        staged: dict[str, TransferredFile] = {}
-        remaining = iter(files)
 
-        async def stage_remaining() -> None:
-            for file in remaining:
-                async with self.reader.open(join_location(self.manifest.directory, file.path)) as source:
-                    if (source.size_bytes, source.mtime_s) != (file.size_bytes, file.mtime_s):
-                        raise TaskFailedError(
-                            FailureCause.STAGE, f"cannot stage {source.name}: it has changed since it was listed"
-                        )
-                    stored = await self.writer.store_staged(
-                        self.observer(replace(source, sha256=file.sha256)), join_location(staging_dir, file.path)
+        async def stage(file: DirectoryManifestEntry) -> TransferredFile:
+            async with self.reader.open(join_location(self.manifest.directory, file.path)) as source:
+                if (source.size_bytes, source.mtime_s) != (file.size_bytes, file.mtime_s):
+                    raise TaskFailedError(
+                        FailureCause.STAGE, f"cannot stage {source.name}: it has changed since it was listed"
                     )
-                staged[file.path] = replace(stored, path=file.path)
+                stored = await self.writer.store_staged(
+                    self.observer(replace(source, sha256=file.sha256)), join_location(staging_dir, file.path)
+                )
+            return replace(stored, path=file.path)
 
-        try:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(min(MAX_CONCURRENT_FILES, len(files))):
-                    group.create_task(stage_remaining())
-        except BaseExceptionGroup as failures:
-            raise failures.exceptions[0] from failures.exceptions[0].__cause__
-        return staged
+        return {file.path: file for file in await map_concurrently(stage, files, MAX_CONCURRENT_FILES)}
 
 
 async def _add_checksums(

@@ -22,6 +22,7 @@ from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 from warrener.core.backoff import retry_while_unavailable
+from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
@@ -306,7 +307,6 @@ class StageExecutor:
         self, copies: Sequence[_StageItemTransfer], run: TaskDirectoryTransfer, assignment: AssignedAttempt
     ) -> Sequence[Sequence[TransferredFile]]:
         """Copy all items concurrently. The first failure cancels the other copies and is raised."""
-        semaphore = asyncio.Semaphore(MAX_CONCURRENT_ITEMS)
         progress = StagingProgressTracker(assignment, len(copies))
 
         async def try_copy(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
@@ -317,18 +317,13 @@ class StageExecutor:
             return [await self._copy_file(copy, run, assignment, progress)]
 
         async def copy_item(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
-            async with semaphore:
-                files = await retry_while_unavailable(partial(try_copy, copy), assignment.report_wait)
+            files = await retry_while_unavailable(partial(try_copy, copy), assignment.report_wait)
             assignment.log("stdout", copy.describe(files))
             return files
 
-        try:
-            async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(copy_item(copy)) for copy in copies]
-        except BaseExceptionGroup as failures:
-            raise failures.exceptions[0] from failures.exceptions[0].__cause__
+        transferred = await map_concurrently(copy_item, copies, MAX_CONCURRENT_ITEMS)
         progress.finish()
-        return [task.result() for task in tasks]
+        return transferred
 
     async def _copy_file(
         self,

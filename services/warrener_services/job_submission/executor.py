@@ -44,6 +44,7 @@ from warrener.targets.base import (
     Target,
     TargetUnreachable,
 )
+from warrener.targets.local import LocalTarget
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
@@ -137,6 +138,7 @@ class JobExecutor:
         self._poller, self.file_requests = JobStatusPoller(target), FileRequestHandler(files.stores)
         self._secrets_dir, self._site, self._worker, self._environments = secrets_dir, site, worker, environments
         self._is_remote = not files.host.is_local
+        self._is_on_own_host = isinstance(target, LocalTarget) and not self._is_remote
         self._inherited_env = InheritedEnv(inherit_all=inherit_env, is_remote=self._is_remote)
         self._functions = FunctionJobs(files, remote_python)
         self._checkpoints = StoredCheckpoints(files)
@@ -179,21 +181,18 @@ class JobExecutor:
 
     def _check_confinement(self) -> None:
         """Raise `TaskFailedError` unless this worker's settings keep the projects of a shared pool apart."""
-        from warrener.targets.local import LocalTarget
         from warrener.workflows.spec.confinement import build_confinement_error, check_access
 
-        if not isinstance(self._target, LocalTarget) or self._is_remote:
+        if not self._is_on_own_host:
             raise build_confinement_error("this worker has a target; ask an administrator to move it to another pool")
         check_access(self._files.access)
 
     def _is_traced(self, dispatch: Dispatch, spec: JobSpec) -> bool:
         if not dispatch.check_inputs:
             return False
-        from warrener.targets.local import LocalTarget
 
-        is_local = isinstance(self._target, LocalTarget) and not self._is_remote
         is_plain = not (spec.is_driver or apply_default_image(spec, self._default_image).is_in_container)
-        return is_local and is_plain and self._files.sandbox is None
+        return self._is_on_own_host and is_plain and self._files.sandbox is None
 
     async def _check_inputs(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> tuple[str, list[str]]:
         """Return the undeclared inputs of a finished job as a problem, if its run checks them, and warnings."""
@@ -257,9 +256,8 @@ class JobExecutor:
                 await asyncio.wait_for(self._files.host.remove(assignment.ref), _STOPPED_COLLECTION_TIMEOUT_S)
 
     async def _start_driver(self, assignment: AssignedAttempt, on_staged: Callable[[], None]) -> StartedJob:
-        from warrener.targets.local import LocalTarget
 
-        if not isinstance(self._target, LocalTarget) or self._is_remote:
+        if not self._is_on_own_host:
             message = (
                 "a workflow function needs a job worker that runs jobs on its own host, but this one sends them to a "
                 "target; give that target a name, and start another job worker without one"

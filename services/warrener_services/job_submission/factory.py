@@ -58,7 +58,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
     access = LocalAccess.from_settings(settings)
     async with AsyncExitStack() as stack:
         stores = await stack.enter_async_context(open_site_files(settings, site))
-        url_inputs = await stack.enter_async_context(UrlInputFetcher(site, settings))
+        url_inputs = await stack.enter_async_context(UrlInputFetcher(settings))
         host = await stack.enter_async_context(open_remote_host(provider, target, stores))
         host = host or stack.enter_context(closing(LocalJobHost(site, access, settings.host)))
         environments = None

@@ -32,7 +32,6 @@ from warrener.files.manifest import Entry, PathPatterns, iter_stems
 from warrener.files.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer
 from warrener.files.transfers.confined_paths import ConfinedPath
 from warrener.files.transfers.receiver import receive_file
-from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.workflows.spec.task_kinds import JobSpec
 
@@ -43,13 +42,13 @@ _CONCURRENT_FILES: Final = 8
 
 
 class UrlInputFetcher(AsyncCloseable):
-    """Lists and downloads the URL inputs of a worker's jobs. Without settings, it rejects all URLs.
+    """Lists and downloads the URL inputs of a worker's jobs.
 
     The methods raise `TaskFailedError` if an input is missing, is not allowed or cannot be read.
     """
 
-    def __init__(self, site: SiteLayout, settings: SiteSettings | None = None) -> None:
-        self._site, self._settings = site, settings
+    def __init__(self, settings: SiteSettings) -> None:
+        self._settings = settings
         self._transfers: TransferRegistry | None = None
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
         self._downloads = asyncio.Semaphore(_CONCURRENT_FILES)
@@ -63,8 +62,6 @@ class UrlInputFetcher(AsyncCloseable):
         """Return the transfer for a URL."""
         from warrener.files.transfers.registry import TransferRegistry
 
-        if self._settings is None:
-            raise TaskFailedError(FailureCause.REJECTED, f"this worker cannot read {url}; use a stage task")
         self._transfers = self._transfers or TransferRegistry(self._settings)
         return self._transfers.get_object_store(url)
 

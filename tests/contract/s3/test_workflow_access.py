@@ -88,7 +88,7 @@ async def test_key_that_cannot_be_a_path_fails_the_listing(key):
 
 async def test_jobs_share_a_download_until_it_or_its_object_changes(site, bucket):
     spec, old, new = JobSpec(argv=["true"], inputs=[f"{bucket.url}/a"]), b"o" * 2**20, b"n" * 2**20
-    async with UrlInputFetcher(site, SiteSettings(stage_roots=bucket.url)) as fetcher:
+    async with UrlInputFetcher(SiteSettings(stage_roots=bucket.url)) as fetcher:
 
         async def fetch():
             entries = await fetcher.download(spec, store, lambda _: None)
@@ -116,7 +116,7 @@ async def test_inputs_wait_for_the_server(site, bucket, monkeypatch):
     bucket.write("a", b"a")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     monkeypatch.setattr("warrener_plugins.s3.transfer.S3Client", partial(S3Client, retry_delays_s=()))
-    async with UrlInputFetcher(site, SiteSettings(stage_roots=bucket.url)) as fetcher:
+    async with UrlInputFetcher(SiteSettings(stage_roots=bucket.url)) as fetcher:
         assert await fetcher.download(spec, open_store(site, "default"), report_wait)
     assert "is unavailable" in reasons[0]
     assert not reasons[-1]

@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
+from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
@@ -46,7 +47,7 @@ class Jobs:
         bash(SOURCES, self.project)
         access = LocalAccess(trusts_workflows=True)
         host = LocalJobHost(self._site, access)
-        self._files = JobFiles(host, SiteFiles(self._site), access, UrlInputFetcher(self._site))
+        self._files = JobFiles(host, SiteFiles(self._site), access, UrlInputFetcher(SiteSettings()))
         self.stdout = ""
 
     async def ask(self, bodies: Sequence[dict[str, Any]]) -> list[Any]:

@@ -16,10 +16,12 @@ devices make the transfer fail, because a directory must arrive completely or no
 
 from __future__ import annotations
 
+import glob
 import re
 import stat
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from typing import Final, Literal
 from unicodedata import category
 from urllib.parse import quote, unquote
@@ -131,18 +133,8 @@ def _parse_glob(location: str) -> tuple[_GlobSegment, ...]:
 def _matches_glob(name: str, pattern: _GlobSegment) -> bool:
     if pattern == _MATCH_ALL:
         return not _PARTIAL_FILE_PATTERN.fullmatch(name)  # Skip the partial files of transfers that are in progress.
-    first, *others = pattern
-    if not others:
-        return name == first
-    if not name.startswith(first) or (name.startswith(".") and not first):
-        return False
-    at = len(first)
-    for part in others[:-1]:
-        found = name.find(part, at)
-        if found < 0:
-            return False
-        at = found + len(part)
-    return len(name) - len(others[-1]) >= at and name.endswith(others[-1])
+    is_hidden = name.startswith(".") and not pattern[0]
+    return not is_hidden and fnmatchcase(name, "*".join(map(glob.escape, pattern)))
 
 
 def _validate_entry(entry: DirectoryEntry, directory: str, location: str) -> None:

@@ -205,12 +205,8 @@ def record_use(directory: Path, run: RunId) -> None:
     """
     uses = get_uses_dir(directory)
     uses.mkdir(parents=True, exist_ok=True)
-    with open_directory(uses) as dir_fd:
-        marker = open_for_append(run, dir_fd=dir_fd)
-        try:
-            os.utime(marker)
-        finally:
-            os.close(marker)
+    with open_directory(uses) as dir_fd, open_for_append(run, dir_fd=dir_fd) as marker:
+        os.utime(marker)
 
 
 def list_uses(directory: Path) -> Mapping[str, float]:

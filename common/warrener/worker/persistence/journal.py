@@ -94,15 +94,12 @@ class Journal:
 
     def _append(self, data: bytes, *, sync: bool) -> int:
         """Append records, and return the new size of the file."""
-        descriptor = open_for_append(self._path)
-        try:
+        with open_for_append(self._path) as descriptor:
             while data:
                 data = data[os.write(descriptor, data) :]
             if sync:
                 system.sync_data(descriptor)
             return os.lseek(descriptor, 0, os.SEEK_END)
-        finally:
-            os.close(descriptor)
 
     def _compact(self, entries: Mapping[str, bytes]) -> None:
         try:

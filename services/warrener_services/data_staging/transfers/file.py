@@ -22,7 +22,7 @@ import os
 import stat
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -73,8 +73,23 @@ class LocalTransfer(DirectoryCapableTransfer):
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:
         """Return the local path for a location. Raise `TaskFailedError` (cause `REJECTED`) if access is not allowed."""
 
-    def open(self, location: str) -> AbstractAsyncContextManager[TransferSourceFile]:
-        return open_local_source(self.resolve(location), location)
+    @asynccontextmanager
+    async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
+        file = self.resolve(location)
+        try:
+            async with acquire_in_thread(lambda: open_source(file), os.close) as descriptor:
+                file_stat = os.fstat(descriptor)
+                yield TransferSourceFile(
+                    location,
+                    partial(_iter_chunks, descriptor),
+                    size_bytes=file_stat.st_size,
+                    stored_bytes=file_stat.st_blocks * 512,
+                    mode=file_stat.st_mode & 0o777 | 0o600,  # Scripts stay executable, and the owner can replace them.
+                    mtime_s=int(file_stat.st_mtime),
+                    descriptor=descriptor,
+                )
+        except OSError as error:
+            raise build_transfer_error(_set_error_path(error, file.path), location, None) from error
 
     async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
         return await receive_file(source, self.resolve(location, writing=True))
@@ -243,27 +258,6 @@ def _split_file_url(url: str) -> tuple[str, str]:
         host, slash, rest = path[2:].partition("/")
         path = slash + rest
     return "" if host == "localhost" else host, unquote(path)
-
-
-@asynccontextmanager
-async def open_local_source(
-    file: ConfinedPath, name: str, to: ConfinedPath | None = None
-) -> AsyncIterator[TransferSourceFile]:
-    """Open a local file for reading, as the source of a transfer. `name` and `to` are only used in messages."""
-    try:
-        async with acquire_in_thread(lambda: open_source(file), os.close) as descriptor:
-            file_stat = os.fstat(descriptor)
-            yield TransferSourceFile(
-                name,
-                partial(_iter_chunks, descriptor),
-                size_bytes=file_stat.st_size,
-                stored_bytes=file_stat.st_blocks * 512,
-                mode=file_stat.st_mode & 0o777 | 0o600,  # Scripts stay executable, and the owner can replace them.
-                mtime_s=int(file_stat.st_mtime),
-                descriptor=descriptor,
-            )
-    except OSError as error:
-        raise build_transfer_error(_set_error_path(error, file.path), name, to) from error
 
 
 def _set_error_path(error: OSError, path: Path) -> OSError:
