@@ -27,7 +27,7 @@ STAGING_DIR = ".staging"
 """The directory in a run directory that has the unfinished transfers of stage tasks."""
 BACKUPS_DIR = ".backups"
 """Receives the files that people have written into a run directory."""
-_RESERVED_NAMES = (CHECKPOINTS_DIR, BACKUPS_DIR)
+_RESERVED_NAMES = (CHECKPOINTS_DIR, STAGING_DIR, BACKUPS_DIR)
 
 
 def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore) -> list[Entry]:
@@ -47,6 +47,8 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     with open_directory(directory) as dir_fd:
         with suppress(OSError):  # Some cluster file systems have no locks.
             fcntl.flock(dir_fd, fcntl.LOCK_EX)
+        with suppress(OSError):  # It stays while it has a transfer.
+            os.rmdir(STAGING_DIR, dir_fd=dir_fd)
         current = {*_remove_outdated(directory, entries, store)}
         for name in sorted(entries.keys() - current):
             raise_if_cancelled()
