@@ -48,6 +48,7 @@ from warrener.files.manifest import (
 from warrener.files.run_files import RunFiles, SiteFiles, build_view
 from warrener.files.uploads import place_files
 from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
+from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
 from warrener.messages.files import (
@@ -236,6 +237,7 @@ class JobFiles:
 
     async def examine(self, request: RunFileRequest, env: Mapping[str, str]) -> RunFileResponse:
         """Answer a gateway's queries as those of a scheduler, or another request of a dry run."""
+        current_project.set(request.project)
         fields: dict[str, Any] = {"project": request.project, "code_address": request.code_address}
         fields["run_site"] = RunSite.model_construct(name=request.run_site) if request.run_site else None
         dispatch = Dispatch.model_construct(**fields)  # Only these fields are needed to find files.

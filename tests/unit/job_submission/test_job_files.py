@@ -21,6 +21,7 @@ from warrener.files.run_files import SiteFiles
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import FilesRequest, InputQuery, Layer, MergeRequest
+from warrener.messages.run_files import RunFileRequest
 from warrener.targets import programs
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
@@ -202,3 +203,11 @@ def test_source_reader_resolves_paths_as_the_system_does(tmp_path: Path) -> None
     found = {path: (one[0], one[1].st_ino) for path in paths if (one := reader.find(path))}
     existing = filter(os.path.exists, paths)
     assert found == {path: (os.path.realpath(path), Path(path).stat().st_ino) for path in existing}
+
+
+@pytest.mark.parametrize(("project", "is_allowed"), [("project", True), ("other", False)])
+async def test_dry_run_reads_only_the_staging_root_of_its_project(jobs: Jobs, project: str, is_allowed: bool) -> None:
+    jobs._files.access = LocalAccess((jobs.project.with_name("{project}"),))
+    query = InputQuery(n=0, job={"argv": ["true"], "directory": str(jobs.project), **NOTES})
+    response = await jobs._files.examine(RunFileRequest(project=project, action="inputs", queries=[query]), {})
+    assert bool(response.model_dump()["answers"][0].get("digest")) == is_allowed
