@@ -30,7 +30,6 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import (
     AssignedAttempt,
-    CallbackBasedExecutor,
     LogRetainingExecutor,
     RecoverableExecutor,
     TaskExecutor,
@@ -292,25 +291,6 @@ def test_only_recoverable_tasks_survive_worker_shutdown(testbed: ExecutorTestbed
         assert isinstance(later, RecoverableExecutor)
         await later.clean_up(again.ref)
         assert list(await later.recover()) == []
-
-    testbed.run(scenario())
-
-
-def test_cancelled_lightweight_task_invokes_callback_once(testbed: ExecutorTestbed) -> None:
-    async def scenario() -> None:
-        executor, ends = testbed.make_executor(), list[BaseException | None]()
-        assignment = testbed.assignment(testbed.endless)
-        if not isinstance(executor, CallbackBasedExecutor):
-            return
-        begun = executor.start(assignment, lambda _, error: ends.append(error))
-        if begun is None:
-            assert not testbed.busy()  # This task must go through `execute` instead.
-            return
-        await wait_until(testbed.busy)
-        begun.cancel()
-        await wait_until(lambda: ends)
-        await testbed.wait_until_idle(assignment)
-        assert [type(error) for error in ends] == [asyncio.CancelledError]
 
     testbed.run(scenario())
 

@@ -5,8 +5,7 @@ An attempt starts in one of two ways:
 * A *claimed* attempt takes its slots and sends a claim to the scheduler. It runs when the claim is granted, provided
   that enough of the lease remains.
 * A *direct* call runs immediately. If it is still running after a second, the worker requests a lease, and the grant
-  turns it into a claimed attempt. Direct calls arrive by the thousands, so those that a `CallbackBasedExecutor` can
-  start do not get an asyncio task of their own.
+  turns it into a claimed attempt.
 
 A finished attempt is reported through the spool if it was claimed, and in the next batch if it was direct. It is not
 reported at all if it now belongs to another worker.
@@ -154,9 +153,6 @@ class AttemptManager:
         self._tasks: set[asyncio.Task[None]] = set()
         self._claiming_tasks: set[asyncio.Task[None]] = set()
         self._long_call_poll_scheduled = False
-        self._lightweight_calls: set[ActiveAttempt] = set()
-        """The direct calls that are running without an asyncio task of their own."""
-        self._no_lightweight_calls = asyncio.Event()
 
     # ── Starting ──
 
@@ -164,7 +160,7 @@ class AttemptManager:
         """Start as many pending dispatches as fit into the free slots."""
         while item := self._slots.take_next(self._handle_duplicate):
             if is_direct(item):
-                self._run_direct(self._register_direct(item))
+                self._spawn_tracked(self._run_direct(self._register_direct(item)))
             else:
                 self._pending_claims[item.ref] = None
                 self._spawn_tracked(self._run_claimed(item))
@@ -336,43 +332,11 @@ class AttemptManager:
 
     # ── Direct calls ──
 
-    def _run_direct(self, attempt: ActiveAttempt) -> None:
-        self._attempt_table.add(attempt)
-        if not self._runner.start_lightweight(attempt, self._finish_lightweight):
-            self._spawn_tracked(self._run_direct_in_task(attempt))
-            return
-        self._lightweight_calls.add(attempt)
-        if len(self._lightweight_calls) == 1:
-            self._no_lightweight_calls.clear()
-            self._spawn_tracked(self._supervise_lightweight())
-
-    def _finish_lightweight(self, attempt: ActiveAttempt) -> None:
-        self._lightweight_calls.discard(attempt)
-        if not self._lightweight_calls:
-            self._no_lightweight_calls.set()
-        self._attempt_table.remove(attempt)
-        self._release_slots(attempt.dispatch, attempt)
-        if attempt.finished:
-            self._finish_direct(attempt)
-            self.start_pending()
-
-    async def _supervise_lightweight(self) -> None:
-        """Wait for the function calls that have no asyncio task of their own. Cancel them if this is cancelled."""
+    async def _run_direct(self, attempt: ActiveAttempt) -> None:
+        """Run a function call that needs no claim."""
         try:
-            await self._no_lightweight_calls.wait()
-        except asyncio.CancelledError:
-            for attempt in list(self._lightweight_calls):
-                if attempt.task is not None:
-                    attempt.task.cancel()
-            await self._no_lightweight_calls.wait()
-            raise
-
-    async def _run_direct_in_task(self, attempt: ActiveAttempt) -> None:
-        """Run a function call that needs no claim in its own asyncio task, because it uses a thread or a subprocess."""
-        try:
-            await self._runner.execute(attempt)
+            await self._execute(attempt)
         finally:
-            self._attempt_table.remove(attempt)
             self._release_slots(attempt.dispatch, attempt)
         self._finish_direct(attempt)
         self.start_pending()

@@ -20,7 +20,7 @@ from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutco
 from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
-from warrener.worker.executor import AssignedAttempt, CallbackBasedExecutor, TaskExecutor
+from warrener.worker.executor import AssignedAttempt, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report
 
 LINGERING_THREAD_NOTE = (
@@ -37,7 +37,6 @@ class AttemptRunner:
     def __init__(self, executor: TaskExecutor, is_stopping: Callable[[], bool] = lambda: True) -> None:
         """Create the runner. `is_stopping` returns whether a cancellation may be due to the worker shutting down."""
         self._executor = executor
-        self._lightweight_executor = executor if isinstance(executor, CallbackBasedExecutor) else None
         self._is_stopping = is_stopping
         self.outcomes = dict.fromkeys(AttemptOutcome, 0)
         """The number of attempts that have ended with each outcome, not counting work on files for other tasks."""
@@ -63,33 +62,11 @@ class AttemptRunner:
                 attempt.result = self._build_stopped_result(attempt)
         finally:
             attempt.task = None
-            _stop_timer(attempt)
+            if attempt.timer is not None:
+                attempt.timer.cancel()
             if attempt.interrupted and task.uncancel() > cancelling:
                 raise asyncio.CancelledError
         self._finish(attempt)
-
-    def start_lightweight(self, attempt: ActiveAttempt, on_finished: Callable[[ActiveAttempt], None]) -> bool:
-        """Try to start an attempt without creating an asyncio task for it, and return whether it was started.
-
-        `on_finished` is called once the result is set. If the worker is shutting down, it may be called for an
-        unfinished attempt.
-        """
-        if self._lightweight_executor is None or attempt.dispatch.is_confined:
-            return False
-
-        def on_complete(output: Any, error: BaseException | None) -> None:
-            attempt.task = None
-            _stop_timer(attempt)
-            if attempt.interrupted or not isinstance(error, asyncio.CancelledError) or not self._is_stopping():
-                attempt.result = self._build_result(attempt, output, error)
-                self._finish(attempt)
-            on_finished(attempt)
-
-        attempt.task = self._lightweight_executor.start(attempt.assignment, on_complete)
-        if attempt.task is None:
-            return False
-        self._start_timer(attempt)
-        return True
 
     def _finish(self, attempt: ActiveAttempt) -> None:
         assignment, result = attempt.assignment, attempt.result
@@ -145,7 +122,7 @@ class AttemptRunner:
 
     def _is_cancelled_by_shutdown(self, attempt: ActiveAttempt) -> bool:
         """Return whether the attempt's asyncio task was cancelled because the worker is shutting down."""
-        return isinstance(attempt.task, asyncio.Task) and attempt.task.cancelling() > 0 and self._is_stopping()
+        return attempt.task is not None and attempt.task.cancelling() > 0 and self._is_stopping()
 
     def _build_stopped_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
         if attempt.assignment.stop_reason == "revoked":
@@ -178,11 +155,6 @@ class AttemptRunner:
         elif attempt.assignment.stop_reason is None:
             attempt.timed_out = True
             attempt.stop("cancelled")
-
-
-def _stop_timer(attempt: ActiveAttempt) -> None:
-    if attempt.timer is not None:
-        attempt.timer.cancel()
 
 
 def _get_after_timeout_s(body: Mapping[str, Json]) -> float:

@@ -183,31 +183,6 @@ class SensorExecutor(Protocol):
         ...
 
 
-class Cancellable(Protocol):
-    """Work that can be cancelled like an asyncio task."""
-
-    def cancel(self) -> object: ...
-
-
-@runtime_checkable
-class CallbackBasedExecutor(Protocol):
-    """An executor that can run many assignments concurrently without an asyncio task for each."""
-
-    def start(
-        self, assignment: AssignedAttempt, on_done: Callable[[Any, BaseException | None], None]
-    ) -> Cancellable | None:
-        """Start an assignment.
-
-        Args:
-            assignment: The work to do.
-            on_done: Called exactly once, with the output or the exception that `execute` would have produced.
-
-        Returns:
-            A handle for cancelling the work, or `None` if the assignment must be run with `execute` instead.
-        """
-        ...
-
-
 class TaskExecutor(Protocol):
     """Does the work for one kind of task. The module docstring lists the guarantees of every implementation."""
 

@@ -19,7 +19,7 @@ from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import LogChunk
 from warrener.messages.usage_and_progress import ProgressReport
 from warrener.scheduling.attempt_progress import AttemptProgressSample
-from warrener.worker.executor import AssignedAttempt, Cancellable
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import AttemptResult
 
 
@@ -96,7 +96,7 @@ class ActiveAttempt:
     """Whether an earlier worker process started the attempt, so that its job may already be running."""
     claim_pending: bool = False
     """Whether this is a long direct call that has requested a lease. Its report waits for the reply."""
-    task: Cancellable | None = None
+    task: asyncio.Task[None] | None = None
     """The task that is currently running the attempt."""
     interrupted: bool = False
     """Whether that task was cancelled deliberately, for the assignment's `stop_reason`."""

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import perf_counter
 from typing import Any
 
@@ -49,21 +49,19 @@ _CLOSE_TIMEOUT_S = 1.0
 log = structlog.get_logger("warrener.worker")
 
 CoroutineFactory = Callable[[], Coroutine[Any, Any, Any]]
-CompletionCallback = Callable[[Any, BaseException | None], None]
-"""Receives the output of a call, or its exception."""
 
 
 @dataclass(slots=True, eq=False)
 class CoroutineCall:
     """One call of a coroutine function on the background loop.
 
-    If `cancel` cannot stop the call, the assignment's `lingering_thread` future completes when the call finally ends.
+    If the call cannot be stopped, the assignment's `lingering_thread` future completes when the call finally ends.
     """
 
-    loop: FunctionEventLoop
     assignment: AssignedAttempt
     start: CoroutineFactory
-    _on_complete: CompletionCallback | None
+    done: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set on the worker's loop when the call has ended or has been abandoned."""
     task: asyncio.Task[None] | None = None
     """The asyncio task that runs the call, once it has started."""
     is_stopped: bool = False
@@ -72,29 +70,17 @@ class CoroutineCall:
     output: Any = None
     error: BaseException | None = None
 
-    def cancel(self) -> None:
-        self.is_stopped = True  # The call may not have started yet.
-        self.loop.interrupt(self)
-
     def complete(self) -> None:
         """Deliver the call's result, unless the worker has already given up on it."""
-        lingering = self.assignment.lingering_thread
-        if self._on_complete is not None:
-            self._notify_complete(self.output, self.error)
-        elif lingering is not None and not lingering.done():
-            lingering.set_result(None)
+        self.done.set()
+        if self.assignment.lingering_thread is not None:
+            self.assignment.lingering_thread.set_result(None)
 
     def abandon(self) -> None:
         """Report the call as cancelled although it is still running, because it blocks or ignores cancellation."""
-        if self._on_complete is not None:
+        if not self.done.is_set():
             self.assignment.lingering_thread = Future()
-            self._notify_complete(None, asyncio.CancelledError())
-
-    def _notify_complete(self, output: Any, error: BaseException | None) -> None:
-        on_complete, self._on_complete = self._on_complete, None
-        self.output = self.error = None
-        if on_complete is not None:
-            on_complete(output, error)
+            self.done.set()
 
 
 class FunctionEventLoop:
@@ -118,16 +104,13 @@ class FunctionEventLoop:
         self._closing = asyncio.Event()
         self._thread: threading.Thread | None = None
 
-    def submit(
-        self, assignment: AssignedAttempt, start: CoroutineFactory, on_complete: CompletionCallback
-    ) -> CoroutineCall:
-        """Start the coroutine that `start` creates. `on_complete` is called exactly once."""
+    def _submit(self, call: CoroutineCall) -> None:
         if self._thread is None:
             self._worker_loop = asyncio.get_running_loop()
             self._loop = type(self._worker_loop)()
             (thread := threading.Thread(target=self._serve, name="warrener-coroutines", daemon=True)).start()
             self._thread = thread
-        self._calls.add(call := CoroutineCall(self, assignment, start, on_complete))
+        self._calls.add(call)
         self._pending.append(call)
         if not self._is_woken:
             self._is_woken = True
@@ -135,30 +118,21 @@ class FunctionEventLoop:
         if not self._is_probing:
             self._is_probing = True
             self._worker_loop.call_later(PROBE_INTERVAL_S, self._probe)
-        return call
 
     async def run(self, assignment: AssignedAttempt, start: CoroutineFactory) -> Any:
         """Run the coroutine that `start` creates, and return its result."""
-        done = asyncio.Event()
-        found: list[Any] = []
-
-        def on_done(*outcome: Any) -> None:
-            found.extend(outcome)
-            done.set()
-
-        call = self.submit(assignment, start, on_done)
+        self._submit(call := CoroutineCall(assignment, start))
         try:
-            await done.wait()
+            await call.done.wait()
         except asyncio.CancelledError:
-            call.cancel()
-            await done.wait()
-        output, error = found
-        if error is not None:
-            raise error
-        return output
-
-    def interrupt(self, call: CoroutineCall) -> None:
-        self._loop.call_soon_threadsafe(self._interrupt, call)
+            call.is_stopped = True  # The call may not have started yet.
+            self._loop.call_soon_threadsafe(self._interrupt, call)
+            await call.done.wait()
+            if assignment.lingering_thread is not None:
+                raise
+        if call.error is not None:
+            raise call.error
+        return call.output
 
     def close(self) -> None:
         """Close the loop, and cancel any tasks that functions have left on it."""

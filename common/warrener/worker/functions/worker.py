@@ -21,9 +21,9 @@ from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedE
 from warrener.core.ids import NAME_RULE, is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
-from warrener.worker.executor import AssignedAttempt, Cancellable
+from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions import progress  # noqa: F401 - `warrener.progress` looks it up
-from warrener.worker.functions.event_loops import CompletionCallback, FunctionEventLoop
+from warrener.worker.functions.event_loops import FunctionEventLoop
 from warrener.worker.functions.log_capture import capture_output, current_assignment
 from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool, ProcessDiedError
 from warrener.worker.functions.registry import WorkerTask, register_functions
@@ -148,23 +148,6 @@ class FunctionCallExecutor:
             return await self._loop.run(assignment, call)
         except (SystemExit, KeyboardInterrupt) as error:
             raise TaskFailedError(FailureCause.ERROR, format_exception(error)) from error
-
-    def start(self, assignment: AssignedAttempt, ended: CompletionCallback) -> Cancellable | None:
-        """Start a call of a coroutine function on the shared loop.
-
-        Returns `None` if the call needs `execute` instead.
-        """
-        body = assignment.dispatch.body
-        function = self._worker.functions.get(body.get("function", ""))
-        if function is None or not function.is_async or function.isolate or assignment.dispatch.isolated:
-            return None
-        if self._sources.get_warning():
-            return None
-        try:
-            call = function.prepare(body, assignment.dispatch.pickle_key)
-        except TaskFailedError:
-            return None
-        return self._loop.submit(assignment, call, ended)
 
     async def _run_in_thread(self, assignment: AssignedAttempt, call: Callable[[], Any]) -> Any:
         context = copy_context()
