@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler
 from warrener import task
 from warrener.core.ids import InstanceId
@@ -22,7 +21,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.event_loops import FunctionEventLoop
-from warrener.worker.functions.log_capture import _capture, capture_output
+from warrener.worker.functions.log_capture import capture_output
 from warrener.worker.functions.registry import list_worker_tasks
 from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker
@@ -121,6 +120,12 @@ async def test_output_is_delivered_before_completion_when_calls_finish_together(
     async def do(what: Any) -> None:
         what()
 
+    async def run(name: str, assignment: AssignedAttempt, what: Any) -> None:
+        await loops.run(assignment, partial(do, what))
+        outputs.append(name)
+
+    calls = []
+
     with capture_output():
         for name, what in {"a": list, "b": partial(sys.stdout.write, "words of b"), "c": over.set}.items():
             dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL)
@@ -132,16 +137,17 @@ async def test_output_is_delivered_before_completion_when_calls_finish_together(
                 None,
                 lambda _, text: outputs.append(text),
             )
-            loops.submit(one, partial(do, what), lambda *_, name=name: outputs.append(name))
+            calls.append(asyncio.create_task(run(name, one, what)))
+        await asyncio.sleep(0)
         assert over.wait(60)  # Block this event loop until calls a and b have finished.
-        await wait_until(lambda: len(outputs) == 4)
+        await asyncio.gather(*calls)
     loops.close()
     assert outputs.index("words of b") < outputs.index("b")
 
 
 async def test_worker_can_log_while_call_holds_handler_lock() -> None:
     own = threading.Thread(target=logging.getLogger("warrener.worker").warning, args=["alive"])
-    with capture_output(), _capture._handler.lock:
+    with capture_output(), logging.getLogger().handlers[-1].lock:
         own.start()
         own.join(10)
         assert not own.is_alive()
