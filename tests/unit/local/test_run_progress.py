@@ -27,7 +27,7 @@ from warrener.local.run_progress import (
     count_progress,
 )
 from warrener.local.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
-from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, render_tasks
+from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, format_return_value, render_tasks
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 
@@ -221,3 +221,12 @@ def test_queued_call_is_explained_only_if_no_call_of_its_function_is_running() -
     for now_s in (0, 4):
         explainer.update(run.model_copy(update={"tasks": calls}), now_s)
     assert [*explainer.reasons] == ["plot"]
+
+
+def test_table_in_returned_dictionary_keeps_its_lines() -> None:
+    class Scores:
+        def __repr__(self) -> str:
+            return "C   mean\n10  0.95"
+
+    shown = format_return_value({"scores": Scores(), "best": 10})
+    assert shown == {"Returned": "  scores:\n    C   mean\n    10  0.95\n  best: 10"}

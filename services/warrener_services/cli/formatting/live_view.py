@@ -357,6 +357,13 @@ def format_return_value(value: object) -> dict[str, str]:
     if value is None:
         return {}
     text = short.repr(value)
+    if "\n" in text and isinstance(value, dict):  # A table among the values is unreadable in one line.
+        entries = ((key, short.repr(item), item) for key, item in value.items())
+        lines = (
+            f"{key}:\n{format_block(repr(item))}" if "\n" in brief else f"{key}: {brief}"
+            for key, brief, item in entries
+        )
+        return {"Returned": format_block("\n".join(lines))}
     is_table = "\n" in text and not isinstance(value, (list, tuple, dict, set))
     return {"Returned": format_block(repr(value)) if is_table else format_one_line(text, 1_000)}
 
