@@ -285,7 +285,7 @@ async def test_items_are_counted_by_sample_with_failed_samples_first(store: Stor
         assert tx.graphs.count_by_sample(run, "%", 0, 2)[:2] == (["B%"], 1)
         assert [name for name, _ in tx.graphs.list_steps(run, 9)] == ["align", "merge"]
         assert [tx.graphs.list_result_numbers(run, steps) for steps in (["merge"], [])] == [[3, 4, 7], [5]]
-        assert tx.graphs.list_values(run, [5], with_spec=False) == [(5, "plot", "succeeded", None, None, "1")]
+        assert tx.graphs.list_values(run, [5], with_spec=False) == [(5, "plot", "succeeded", None, None, "1", None)]
         assert tx.diagnostics.list_run_log(run, ["error"], 0, 9) == []
 
     await store.read(check)

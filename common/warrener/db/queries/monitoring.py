@@ -446,7 +446,7 @@ class MonitoringQueries(BaseQueries):
         is_same_task = tasks.c.run == attempts.c.run, tasks.c.n == attempts.c.n
         names = (select(tasks.c[name]).where(*is_same_task).scalar_subquery() for name in ("workflow", "name"))
         earlier = select(
-            attempts.c.run, *names, *attempts.c["worker", "ended_at", "cause"], _shorten(attempts.c.message)
+            attempts.c.run, *names, *attempts.c["worker", "ended_at", "cause"], shorten_message(attempts.c.message)
         )
         earlier = earlier.where(
             attempts.c.ended_at >= since,
@@ -455,7 +455,9 @@ class MonitoringQueries(BaseQueries):
             ~exists().where(*is_same_task, IS_FILE_REQUEST),
             (attempts.c.cause != FailureCause.LOST) | attempts.c.started_at.is_not(None),
         )
-        final = select(*tasks.c["run", "workflow", "name", "worker", "finished_at", "cause"], _shorten(tasks.c.message))
+        final = select(
+            *tasks.c["run", "workflow", "name", "worker", "finished_at", "cause"], shorten_message(tasks.c.message)
+        )
         final = final.where(IS_FAILED, tasks.c.finished_at >= since, tasks.c.worker.is_not(None), ~IS_FILE_REQUEST)
         earlier = self._filter_visible(earlier, select(tasks.c.project).where(*is_same_task).scalar_subquery())
         final = self._filter_visible(final, tasks.c.project)
@@ -660,7 +662,7 @@ def _build_count_finished(ended: Select[Any], all_shards: tuple[int, ...]) -> Se
     return select(*(select(func.count()).select_from(part).scalar_subquery() for part in parts))
 
 
-def _shorten(message: ColumnElement[str]) -> ColumnElement[str]:
+def shorten_message(message: ColumnElement[str]) -> ColumnElement[str]:
     """Return the beginning and the end of a long message, which are all that `summarize_error` needs."""
     length, size = func.length(message), _MESSAGE_END_CHARS
     ends = func.substr(message, 1, size, type_=Text).concat("\n").concat(func.substr(message, length - size))

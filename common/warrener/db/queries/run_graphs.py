@@ -46,6 +46,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import IS_COUNTED, VISIBLE_STATE
+from warrener.db.queries.monitoring import shorten_message
 from warrener.db.queries.tasks import IS_LISTED, build_group_index, parse_condition
 from warrener.db.rows.run_graphs import (
     AttemptColumns,
@@ -98,7 +99,7 @@ def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
 
 _STARTED_AT = _as_number(tasks.c.started_at)
 _IS_ITEM = tasks.c.name.endswith("]")
-_MESSAGE_START = func.substr(tasks.c.message, 1, 1_000)
+_MESSAGE = shorten_message(tasks.c.message)
 _SELECT_MAPS = (
     select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])
     .join_from(maps, tasks, and_(tasks.c.run == maps.c.run, tasks.c.n == maps.c.n))
@@ -237,7 +238,7 @@ class RunGraphQueries(BaseQueries):
     def list_values(self, run: RunId, numbers: Collection[int], *, with_spec: bool) -> list[TaskValues]:
         """Return the outputs of some tasks, and optionally their specs."""
         spec = tasks.c.spec if with_spec else null()
-        query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _MESSAGE_START, spec, tasks.c.output)
+        query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _MESSAGE, spec, tasks.c.output, tasks.c.cause)
         return self._fetch_all(TaskValues, query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers))))
 
     def count_by_sample(
@@ -255,8 +256,8 @@ class RunGraphQueries(BaseQueries):
             _cut_at(self._dialect, key, ",").label("sample"),
             step.label("step"),
             VISIBLE_STATE.label("state"),
-            _MESSAGE_START.label("message"),
-            *tasks.c["n", "name", "parent"],
+            _MESSAGE.label("message"),
+            *tasks.c["n", "name", "parent", "cause"],
         ).where(tasks.c.run == run, _IS_ITEM, IS_COUNTED, IS_LISTED)
         item = items.subquery().c
         rank = case(
@@ -266,7 +267,8 @@ class RunGraphQueries(BaseQueries):
         page = page.where(item.sample.icontains(search, autoescape=True)) if search else page
         samples = self._fetch_dict(page.offset(offset).limit(limit))
         groups = item["sample", "step", "state"]
-        counts = select(*groups, func.count(), func.min(item.name), func.min(item.message)).group_by(*groups)
+        counts = select(*groups, func.count(), func.min(item.name), func.min(item.message), item.cause)
+        counts = counts.group_by(*groups, item.cause)
         counts = counts.where(item.sample.in_([*samples])).order_by(func.min(func.coalesce(item.parent, item.n)))
         return [*samples], max(samples.values(), default=0), self._fetch_all(SampleStateCount, counts)
 

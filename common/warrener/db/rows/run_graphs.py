@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from warrener.core.ids import RunId
+from warrener.db.rows.monitoring import summarize_error
 from warrener.db.rows.runs import RunRow
 
 
@@ -84,7 +85,7 @@ class AttemptColumns(NamedTuple):
 
 
 class SampleStateCount(NamedTuple):
-    """The items of one map that belong to one sample and have one state. `task` and `message` are examples."""
+    """The items of one map with the same sample, state and cause. `task` and `message` are examples."""
 
     sample: str
     step: str
@@ -92,6 +93,12 @@ class SampleStateCount(NamedTuple):
     number: int
     task: str
     message: str | None
+    cause: str | None
+
+    @property
+    def error(self) -> str:
+        """The error in one line."""
+        return summarize_error(self.cause or "", self.message or "")
 
 
 class TaskValues(NamedTuple):
@@ -103,3 +110,9 @@ class TaskValues(NamedTuple):
     message: str | None
     spec: str | None
     output: str | None
+    cause: str | None
+
+    @property
+    def error(self) -> str:
+        """The error in one line."""
+        return summarize_error(self.cause or "", self.message or "")

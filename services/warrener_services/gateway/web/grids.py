@@ -63,7 +63,7 @@ async def load_sample_grid(gateway: GatewayContext, run: RunView, search: str, o
         cell = row.cells.setdefault(count.step, Cell())
         cell.counts[parse_state(count.state)] += count.number
         if count.state in FAILED_STATES:
-            cell.task, row.note = count.task, row.note or count.message or ""
+            cell.task, row.note = count.task, row.note or count.error
         elif cell.state not in FAILED_STATES:
             cell.task = count.task if cell.counts.total() == 1 else None
     return Grid([*rows.values()], [count.step for count in counts]), total

@@ -528,3 +528,12 @@ async def test_failure_shows_the_users_frame_above_a_deep_library(ui_server: UiS
     await wait_for_run(ui_server.client, run, "failed")
     (box,) = (await ui_server.fetch(f"/runs/{run}")).select("#run-notices pre")
     assert box.text.splitlines() == ['  File "etl.py", line 3', "  … frames in libraries …", "KeyError"]
+
+
+@pytest.mark.parametrize("view", ["grid", "results"])
+async def test_failed_item_shows_its_last_line_of_stderr(ui_server: UiServer, view: str):
+    lint = {"for_each": ["lung"], "shell": "printf '%01500d\\ntruncated record\\n' 0 >&2; exit 1"}
+    run = await ui_server.client.submit({"workflow": "qc", "tasks": {"lint": lint}})
+    await wait_for_run(ui_server.client, run.id, "failed")
+    page = await ui_server.fetch(f"/runs/{run.id}?view={view}")
+    assert list_texts(page, "td.fill") == ["truncated record (exit code 1)"]
