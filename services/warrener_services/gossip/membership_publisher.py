@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from random import Random
@@ -44,14 +43,6 @@ log = structlog.get_logger(__name__)
 MEMBER_ROUTING_KEY = "member"
 _MESSAGE_TTL = timedelta(seconds=30)
 """How long the broker keeps an update for a slow consumer. By then, a newer snapshot has replaced it."""
-
-
-@dataclass(frozen=True, slots=True)
-class PendingMembershipUpdate:
-    """The Serf members to publish in one message. If `is_snapshot` is true, they are the complete member list."""
-
-    members: Sequence[GossipMember]
-    is_snapshot: bool
 
 
 class MembershipUpdateBuffer:
@@ -93,16 +84,16 @@ class MembershipUpdateBuffer:
             self._snapshot_due = True
             self._due.set()
 
-    async def wait_for_update(self) -> PendingMembershipUpdate:
+    async def wait_for_update(self) -> MembershipChange:
         """Wait until an update is pending, then remove it from the buffer and return it."""
         await self._due.wait()
         self._due.clear()
         is_snapshot, self._snapshot_due = self._snapshot_due, False
         changed, self._changed = self._changed, {}
-        return PendingMembershipUpdate(tuple((self.snapshot.members if is_snapshot else changed).values()), is_snapshot)
+        return MembershipChange(tuple((self.snapshot.members if is_snapshot else changed).values()), is_snapshot)
 
 
-def encode_update(update: PendingMembershipUpdate) -> Iterator[bytes]:
+def encode_update(update: MembershipChange) -> Iterator[bytes]:
     """Encode a membership update as one or more message bodies.
 
     An update that is too large for one message is split, and none of its parts is marked as the complete list.
@@ -248,7 +239,7 @@ class MembershipPublisher:
             else:
                 self._broker_outage.record_success("publishing")
 
-    async def _publish(self, update: PendingMembershipUpdate) -> None:
+    async def _publish(self, update: MembershipChange) -> None:
         for body in encode_update(update):
             await self._broker.publish(build_update_message(body, message_id=new_token(self._rng)))
 

@@ -16,8 +16,8 @@ from aio_pika.abc import AbstractIncomingMessage
 from tests.chaos.campaign import Campaign
 from tests.support.servers.virtual_hosts import VirtualHost
 from warrener.broker.topology import CONTROL_EXCHANGE
+from warrener.core.errors import MembershipUnavailableError
 from warrener.membership.serf.rpc.client import SerfClient
-from warrener.membership.serf.rpc.protocol import SerfError
 from warrener.messages.base import decode, encode
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 
@@ -116,8 +116,8 @@ async def _force(campaign: Campaign, observer: _MembershipObserver, hosts: list[
                 async with await SerfClient.connect(
                     agent.location.address, agent.rpc_port, auth_key=agent.rpc_auth
                 ) as serf:
-                    await serf.force_leave(host.name)
-        except (SerfError, TimeoutError, OSError):
+                    await serf.request("force-leave", {"Node": host.name})
+        except (MembershipUnavailableError, TimeoutError, OSError):
             continue
     await asyncio.sleep(1)
     await _wait_for_status(campaign, observer, hosts, "alive")

@@ -28,23 +28,9 @@ from warrener.membership.membership_events import (
     apply_membership_change,
 )
 from warrener.membership.serf.membership import SerfMembership
-from warrener.membership.serf.rpc.client import SerfClient, SerfEventStream
-from warrener.membership.serf.rpc.models import (
-    SerfMemberEvent,
-    SerfQueryAck,
-    SerfQueryEvent,
-    SerfQueryResponse,
-    SerfUserEvent,
-    UnknownSerfEvent,
-)
-from warrener.membership.serf.rpc.protocol import (
-    SerfCommandRejectedError,
-    SerfConnectionError,
-    SerfProtocolError,
-    SerfRpcAuthError,
-    SerfStreamOverflowError,
-    SerfTimeoutError,
-)
+from warrener.membership.serf.rpc.client import SerfClient
+from warrener.membership.serf.rpc.parsers import parse_payload
+from warrener.membership.serf.rpc.protocol import SerfCommandRejectedError
 from warrener.messages.base import decode, encode
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import HeartbeatRequest
@@ -69,11 +55,11 @@ async def serf(serf_agent: SerfAgent) -> AsyncIterator[SerfClient]:
 
 
 async def test_members_are_listed_with_their_tags(serf, serf_agent):
-    await serf.set_tags({"role": "job"})
+    await serf.request("tags", {"Tags": {"role": "job"}})
     (own,) = await serf.list_members()
-    assert (own.name, own.status, own.host, own.tags) == ("warren-1", "alive", "127.0.0.1", {"role": "job"})
+    assert (own.name, own.status, own.tags) == ("warren-1", "alive", {"role": "job"})
     assert own.address == serf_agent.address
-    await serf.set_tags({}, delete=["role"])
+    await serf.request("tags", {"DeleteTags": ["role"]})
 
 
 async def test_stats_contain_agent_name(serf):
@@ -86,71 +72,43 @@ async def test_concurrent_requests_each_get_their_own_response(serf):
         assert isinstance(answer, tuple if n % 2 else dict)
 
 
-async def test_user_events_arrive_unchanged(serf):
+async def test_subscribed_events_arrive_unchanged_between_responses(serf):
+    await serf.subscribe("user:deploy")
+    for name, payload in (("other", b"no"), ("deploy", b"\xff\x00payload"), ("deploy", b"next")):
+        await serf.request("event", {"Name": name, "Payload": payload})
     async with asyncio.timeout(10):
-        stream = await serf.stream("user")
-        await serf.send_event("deploy", b"\xff\x00payload")
-        event = await anext(stream)
-    assert isinstance(event, SerfUserEvent)
-    assert (event.name, event.payload, event.coalesce) == ("deploy", b"\xff\x00payload", False)
-
-
-async def test_streams_filter_by_event_type_and_end_when_stopped(serf):
-    async with asyncio.timeout(10):
-        users, members = await serf.stream("user:b"), await serf.stream("member-update")
-        await serf.send_event("a")
-        await serf.send_event("b")
-        await serf.set_tags({"free": "1"})
-        assert (await anext(users)).name == "b"
-        update = await anext(members)
-        assert isinstance(update, SerfMemberEvent)
-        assert (update.event, update.members[0].tags) == ("member-update", {"free": "1"})
-        await serf.stop(users.seq)
-        assert [event async for event in users] == []
-        await serf.set_tags({}, delete=["free"])
-        assert isinstance(await anext(members), SerfMemberEvent)
+        assert [parse_payload(await serf.read_record()) for _ in range(2)] == [b"\xff\x00payload", b"next"]
 
 
 async def test_query_is_received_answered_and_completed(serf_agent, serf):
     async with asyncio.timeout(20), await client_of(serf_agent) as other:
-        received = await other.stream("query")
-        answers = await serf.query("where", b"\x00carrots", ack=True, within=timedelta(seconds=2))
-        query = await anext(received)
-        assert isinstance(query, SerfQueryEvent)
-        assert (query.name, query.payload) == ("where", b"\x00carrots")
+        await other.subscribe("query:where")
+        answers = asyncio.create_task(serf.query("where", timedelta(seconds=2)))
+        query = await other.read_record()
         await other.respond(query, b"invalid \xff bytes")
         with pytest.raises(SerfCommandRejectedError):
             await other.respond(query, b"twice")
-        assert await answers.collect() == (
-            (SerfQueryAck("warren-1"),),
-            (SerfQueryResponse("warren-1", b"invalid \xff bytes"),),
-        )
-        assert [answer async for answer in answers] == []
+        assert await answers == [("warren-1", b"invalid \xff bytes")]
 
 
-async def test_filtered_query_can_end_without_responses(serf):
+async def test_query_can_end_without_responses(serf):
     async with asyncio.timeout(20):
-        soon = timedelta(milliseconds=300)
-        assert await (await serf.query("where", nodes=["nobody"], within=soon)).collect() == ((), ())
-        assert await (await serf.query("where", tags={"role": "hare"}, ack=True, within=soon)).collect() == ((), ())
-        with pytest.raises(SerfCommandRejectedError, match="limit"):
-            await serf.query("where", b"x" * 1100)
-    assert len(await serf.list_members()) == 1
+        assert await serf.query("where", timedelta(milliseconds=300)) == []
 
 
 async def test_cancelled_wait_for_event_loses_no_event(serf):
-    stream = await serf.stream("user")
+    await serf.subscribe("user")
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.01):
-            await anext(stream)
-    await serf.send_event("late")
+            await serf.read_record()
+    await serf.request("event", {"Name": "deploy", "Payload": b"late"})
     async with asyncio.timeout(10):
-        assert (await anext(stream)).name == "late"
+        assert parse_payload(await serf.read_record()) == b"late"
 
 
 async def test_rejection_includes_agent_error_and_connection_stays_usable(serf):
     with pytest.raises(SerfCommandRejectedError, match="refused tags: Encoded length of tags exceeds limit of 512"):
-        await serf.set_tags({"role": "x" * 600})
+        await serf.request("tags", {"Tags": {"role": "x" * 600}})
     with pytest.raises(SerfCommandRejectedError, match=r"refused join: .*connection refused$"):
         await serf.join([f"127.0.0.1:{find_free_port()}"])
     assert len(await serf.list_members()) == 1
@@ -158,14 +116,14 @@ async def test_rejection_includes_agent_error_and_connection_stays_usable(serf):
 
 async def test_unknown_command_raises_error_instead_of_hanging(serf):
     with pytest.raises(SerfCommandRejectedError, match="Unsupported command"):
-        await serf._request("dig")
-    with pytest.raises((SerfConnectionError, SerfCommandRejectedError)):
-        await serf._request("dig")
+        await serf.request("dig")
+    with pytest.raises(MembershipUnavailableError):
+        await serf.request("dig")
 
 
 @pytest.mark.parametrize("key", ["wrong", "", None])
 async def test_wrong_key_is_rejected_and_not_shown(serf_agent, key):
-    with pytest.raises(SerfRpcAuthError) as caught:
+    with pytest.raises(MembershipUnavailableError, match="rejected the key") as caught:
         async with await SerfClient.connect("127.0.0.1", serf_agent.rpc_port, auth_key=key) as client:
             await client.list_members()
     assert "wrong" not in str(caught.value)
@@ -183,26 +141,25 @@ async def test_key_appears_in_no_log_or_repr(serf_agent, caplog):
 
 async def test_close_fails_pending_reads_and_later_requests(serf_agent):
     client = await client_of(serf_agent)
-    stream = await client.stream("user")
-    waiting = asyncio.create_task(anext(stream))
+    await client.subscribe("user")
+    waiting = asyncio.create_task(client.read_record())
     await asyncio.sleep(0)
     await client.close()
-    with pytest.raises(SerfConnectionError, match="closed by this client"):
+    with pytest.raises(MembershipUnavailableError, match="was closed"):
         await waiting
-    with pytest.raises(SerfConnectionError, match="closed by this client"):
+    with pytest.raises(MembershipUnavailableError, match="was closed"):
         await client.list_members()
     await client.close()
 
 
 async def test_agent_death_fails_requests_and_streams(tmp_path):
     async with run_server(SerfAgent(tmp_path, "mortal")) as agent, await client_of(agent) as client:
-        stream = await client.stream()
+        await client.subscribe("user")
         agent.kill()
         async with asyncio.timeout(10):
-            with pytest.raises(SerfConnectionError, match=rf"127\.0\.0\.1:{agent.rpc_port} "):
-                async for _ in stream:
-                    pass
-        with pytest.raises(SerfConnectionError):
+            with pytest.raises(MembershipUnavailableError, match=rf"127\.0\.0\.1:{agent.rpc_port} "):
+                await client.read_record()
+        with pytest.raises(MembershipUnavailableError):
             await client.list_members()
         assert client.is_closed
 
@@ -212,42 +169,29 @@ async def test_frozen_agent_causes_timeout_error(tmp_path):
         timeouts = timedelta(milliseconds=200)
         async with await client_of(agent, response_timeout=timeouts) as client:
             agent.pause()
-            with pytest.raises(SerfTimeoutError, match=r"did not answer members within 0\.2 s"):
+            with pytest.raises(MembershipUnavailableError, match=r"did not answer members within 0\.2 s"):
                 await client.list_members()
-            with pytest.raises(SerfTimeoutError):
+            with pytest.raises(MembershipUnavailableError):
                 await client_of(agent, response_timeout=timeouts)
             agent.unpause()
 
 
 async def test_late_response_is_dropped():
-    async with run_fake_agent(late_answers) as port:
-        timeouts = timedelta(milliseconds=100)
-        async with await SerfClient.connect("127.0.0.1", port, response_timeout=timeouts) as client:
-            with pytest.raises(SerfTimeoutError):
-                await client.list_members()
-            assert await client.get_stats() == {"agent": {"name": "odd"}}
+    async with run_fake_agent(late_answers) as port, await SerfClient.connect("127.0.0.1", port) as client:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.list_members(), 0.1)
+        assert await client.get_stats() == {"agent": {"name": "odd"}}
 
 
 async def test_non_serf_server_raises_error_instead_of_hanging():
     async with run_fake_agent(speaks_http) as port:
-        with pytest.raises((SerfProtocolError, SerfConnectionError)):
+        with pytest.raises(MembershipUnavailableError):
             await SerfClient.connect("127.0.0.1", port)
 
 
 async def test_refused_connection_raises_error():
-    with pytest.raises(SerfConnectionError, match="cannot be reached"):
+    with pytest.raises(MembershipUnavailableError, match="cannot be reached"):
         await SerfClient.connect("127.0.0.1", find_free_port())
-
-
-async def test_slow_reader_gets_buffered_events_then_overflow_error(monkeypatch):
-    monkeypatch.setattr("warrener.membership.serf.rpc.client._MAX_BUFFERED_RECORDS", 2)
-    stream = SerfEventStream(seq=1)
-    for n in range(4):
-        stream.put(UnknownSerfEvent(f"e{n}"))
-    assert [await anext(stream), await anext(stream)] == [UnknownSerfEvent("e0"), UnknownSerfEvent("e1")]
-    for _ in range(2):
-        with pytest.raises(SerfStreamOverflowError, match="fetch the full state"):
-            await anext(stream)
 
 
 # ── SerfMembership ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -319,7 +263,7 @@ async def test_joins_tag_changes_failures_and_leaves_are_observed(tmp_path):
             stack.push_async_callback(asyncio.to_thread, agent.stop)
             await asyncio.to_thread(agent.start)
         beside_third = await stack.enter_async_context(await client_of(third))
-        assert await beside_third.join([first.address]) == 1
+        await beside_third.join([first.address])
         joined = await listener.wait_for_event("second", MembershipEventType.JOINED)
         await listener.wait_for_event("third", MembershipEventType.JOINED)
         assert joined == GossipMember("second", MemberStatus.ALIVE, second.address, {"role": "job"})
@@ -339,7 +283,7 @@ async def test_joins_tag_changes_failures_and_leaves_are_observed(tmp_path):
         assert ("third", MembershipEventType.FAILED) not in listener.seen_events
 
         async with await client_of(first) as beside_first:
-            await beside_first.force_leave("second")
+            await beside_first.request("force-leave", {"Node": "second"})
         await listener.wait_for_event("second", MembershipEventType.LEFT, within_s=15)
 
         await asyncio.to_thread(second.start)

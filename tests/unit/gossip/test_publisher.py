@@ -24,7 +24,6 @@ from warrener.messages.heartbeats import HeartbeatRequest
 from warrener_services.gossip.membership_publisher import (
     MembershipPublisher,
     MembershipUpdateBuffer,
-    PendingMembershipUpdate,
     encode_update,
 )
 
@@ -301,11 +300,11 @@ async def test_broker_unavailable_at_startup_is_retried():
 async def test_changes_are_coalesced_while_broker_is_slow():
     publisher = MembershipUpdateBuffer()
     publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
-    assert await publisher.wait_for_update() == PendingMembershipUpdate((A, B), is_snapshot=True)
+    assert await publisher.wait_for_update() == MembershipChange((A, B), is_snapshot=True)
     publisher.apply_change(MembershipChange([B_FAILED], is_snapshot=False))
     publisher.apply_change(MembershipChange([A], is_snapshot=False))
     publisher.apply_change(MembershipChange([B], is_snapshot=False))
-    assert await publisher.wait_for_update() == PendingMembershipUpdate((B,), is_snapshot=False)
+    assert await publisher.wait_for_update() == MembershipChange((B,), is_snapshot=False)
 
 
 async def test_stale_snapshot_is_not_published():
@@ -317,12 +316,12 @@ async def test_stale_snapshot_is_not_published():
     await asyncio.sleep(0)
     assert not waiting.done()
     publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
-    assert await waiting == PendingMembershipUpdate((A, B), is_snapshot=True)
+    assert await waiting == MembershipChange((A, B), is_snapshot=True)
 
 
 def test_oversized_snapshot_is_split_into_partial_updates():
     members = [GossipMember(f"m{n}", MemberStatus.ALIVE, "", {"note": "x" * 480}) for n in range(3000)]
-    bodies = list(encode_update(PendingMembershipUpdate(members, is_snapshot=True)))
+    bodies = list(encode_update(MembershipChange(members, is_snapshot=True)))
     read = [decode(MembershipUpdate.KIND, body, MembershipUpdate) for body in bodies]
     assert len(bodies) > 1
     assert max(map(len, bodies)) <= MAX_BODY_BYTES

@@ -32,7 +32,7 @@ import structlog
 from warrener.config.settings import Settings
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import wait_for_event
-from warrener.core.errors import InvalidSettingsError
+from warrener.core.errors import InvalidSettingsError, MembershipUnavailableError
 from warrener.core.ids import new_token
 from warrener.membership.serf.agent_config import (
     LOOPBACK,
@@ -43,7 +43,6 @@ from warrener.membership.serf.agent_config import (
 )
 from warrener.membership.serf.agent_dir import SerfAgentDirectory
 from warrener.membership.serf.rpc.client import SerfClient
-from warrener.membership.serf.rpc.protocol import SerfError
 
 
 class SerfAgentProblemKind(StrEnum):
@@ -215,14 +214,14 @@ async def run_configured_agent(settings: Settings) -> AsyncIterator[Settings]:
 
 @asynccontextmanager
 async def run_agent(
-    config: SerfAgentConfig, *, timeouts: SerfAgentTimeouts | None = None, rng: Random | None = None
+    config: SerfAgentConfig, *, timeouts: SerfAgentTimeouts | None = None
 ) -> AsyncIterator[SerfAgentSupervisor]:
     """Run a Serf agent for the duration of the context, first waiting a limited time for it to respond.
 
     Raises:
         InvalidSettingsError: If `serf` is not installed, or the agent's directory is unusable or locked.
     """
-    agent = SerfAgentSupervisor(config, find_serf_binary(), timeouts or SerfAgentTimeouts(), rng or SystemRandom())
+    agent = SerfAgentSupervisor(config, find_serf_binary(), timeouts or SerfAgentTimeouts(), SystemRandom())
     with agent.directory.lock():
         running = asyncio.create_task(agent.run(), name="the Serf agent")
         try:
@@ -354,7 +353,7 @@ class SerfAgentSupervisor:
                     if self.config.seeds and loop.time() >= rejoin_at_s:
                         rejoin_at_s = loop.time() + timeouts.rejoin_interval_s
                         await serf.join(self.config.seeds)
-            except SerfError as error:
+            except MembershipUnavailableError as error:
                 log.debug("Serf agent did not respond", reason=str(error))
                 # A starting agent is not listening yet, so early failures do not count. An exit or a longer silence is
                 # still detected.
@@ -425,7 +424,7 @@ class SerfAgentSupervisor:
 
     async def _leave(self, child: asyncio.subprocess.Process, ending: asyncio.Task[int]) -> None:
         """Make the agent leave the pool gracefully, and terminate it if it does not exit in time."""
-        with suppress(SerfError, TimeoutError):
+        with suppress(MembershipUnavailableError, TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT_S - 1), await self._connect() as serf:
                 await serf.leave()
         for number in (signal.SIGTERM, signal.SIGKILL):

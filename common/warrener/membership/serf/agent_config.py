@@ -111,8 +111,7 @@ def parse_seed(text: str) -> str:
     Raises:
         InvalidSettingsError: If the text is not a valid address.
     """
-    host, port = _split_host_port("WARRENER_SEEDS", text)
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return str(GossipAddress(*_split_host_port("WARRENER_SEEDS", text)))
 
 
 def _split_host_port(variable: str, text: str) -> tuple[str, int]:

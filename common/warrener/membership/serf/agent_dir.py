@@ -27,7 +27,7 @@ import psutil
 
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
-from warrener.fs.safe_io import close_on_fork, read_regular_file
+from warrener.fs.safe_io import close_on_fork, open_directory, read_regular_file, write_atomically
 
 _NAME_SUFFIX_CHARS = 6
 _MAX_HOST_CHARS = 40
@@ -127,9 +127,5 @@ def _read(path: Path) -> str:
 
 def _write(path: Path, text: str, mode: int = 0o600) -> None:
     """Replace a file atomically. By default, only its owner can read it, because it may contain keys."""
-    temp_path = path.with_name(f".{path.name}.new")
-    temp_path.unlink(missing_ok=True)
-    descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    with os.fdopen(descriptor, "w") as file:
-        file.write(f"{text}\n")
-    temp_path.replace(path)
+    with open_directory(path.parent.resolve()) as dir_fd:
+        write_atomically(dir_fd, path.name, f"{text}\n".encode(), mode=mode)

@@ -8,24 +8,20 @@ after every reconnection.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import Any, Self, TypeAlias, TypeVar
+from typing import Self, TypeAlias
 
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import (
     InvalidRequestError,
     MembershipUnavailableError,
-    WarrenerError,
-    explain_connection_error,
 )
-from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
-from warrener.membership.serf.rpc.client import SerfClient, SerfEventStream
-from warrener.membership.serf.rpc.models import SerfEvent, SerfMember, SerfMemberEvent, SerfQueryEvent, SerfUserEvent
-from warrener.membership.serf.rpc.protocol import SerfCommandRejectedError, SerfError, SerfRpcAuthError
-
-T = TypeVar("T")
+from warrener.membership.base import GossipMember, MembershipChange
+from warrener.membership.serf.rpc.client import SerfClient
+from warrener.membership.serf.rpc.parsers import parse_members, parse_payload
+from warrener.membership.serf.rpc.protocol import SerfCommandRejectedError
 
 AgentLocator: TypeAlias = Callable[[], tuple[str, int, str | None]]
 """Returns an agent's RPC host, port and key. Raises `MembershipUnavailableError` if no agent is running."""
@@ -68,16 +64,16 @@ class SerfMembership(AsyncCloseable):
         return f"SerfMembership({self._address})"
 
     async def list_members(self) -> Sequence[GossipMember]:
-        return _to_members(await self._run_command(SerfClient.list_members))
+        return await (await self._get_command_client()).list_members()
 
     async def watch_changes(self) -> AsyncIterator[MembershipChange]:
         loop = asyncio.get_running_loop()
         # Open the stream before taking the snapshot, so that no change is missed in between.
-        async with self._open_stream(*_MEMBER_EVENTS) as (_, events):
+        async with self._open_stream(*_MEMBER_EVENTS) as client:
             while True:
                 yield MembershipChange(await self.list_members(), is_snapshot=True)
                 deadline = loop.time() + self._snapshot_interval_s
-                while (change := await self._wait_for_change(events, deadline)) is not None:
+                while (change := await self._wait_for_change(client, deadline)) is not None:
                     yield change
 
     async def get_local_name(self) -> str | None:
@@ -85,7 +81,7 @@ class SerfMembership(AsyncCloseable):
 
     async def get_stats(self) -> dict[str, dict[str, str]]:
         """Return the agent's statistics by section. Raise `MembershipUnavailableError` if the agent is unavailable."""
-        return await self._run_command(SerfClient.get_stats)
+        return await (await self._get_command_client()).get_stats()
 
     async def get_local_tags(self) -> Mapping[str, str]:
         return (await self.get_stats()).get("tags", {})
@@ -96,16 +92,12 @@ class SerfMembership(AsyncCloseable):
         Raises:
             MembershipUnavailableError: If the agent is unavailable.
         """
-        with self._translate_errors():
-            client = await self._connect()
+        async with await self._connect() as client:
             try:
                 async with asyncio.timeout((within + self._response_timeout).total_seconds()):
-                    _, responses = await (await client.query(name, within=within)).collect()
+                    return await client.query(name, within)
             except TimeoutError:
                 return ()
-            finally:
-                await client.close()
-        return [(response.member, response.payload) for response in responses]
 
     async def serve_queries(self, name: str, payload: Callable[[], bytes]) -> None:
         """Respond to all queries with this name until cancelled.
@@ -113,12 +105,11 @@ class SerfMembership(AsyncCloseable):
         Raises:
             MembershipUnavailableError: If the agent becomes unavailable.
         """
-        async with self._open_stream(f"query:{name}") as (client, events):
-            with self._translate_errors():
-                async for query in events:
-                    if isinstance(query, SerfQueryEvent):
-                        with suppress(SerfCommandRejectedError):  # The response missed the query's deadline.
-                            await client.respond(query, payload())
+        async with self._open_stream(f"query:{name}") as client:
+            while True:
+                query = await client.read_record()
+                with suppress(SerfCommandRejectedError):  # The response missed the query's deadline.
+                    await client.respond(query, payload())
 
     async def broadcast_event(self, name: str, payload: bytes) -> None:
         """Send a user event to the pool. Delivery is not guaranteed.
@@ -127,7 +118,7 @@ class SerfMembership(AsyncCloseable):
             MembershipUnavailableError: If the agent is unavailable.
             InvalidRequestError: If the event is too large.
         """
-        await self._run_command(lambda serf: serf.send_event(name, payload), rejection_error=InvalidRequestError)
+        await self._send("event", {"Name": name, "Payload": payload, "Coalesce": False})
 
     async def iter_events(self, name: str) -> AsyncIterator[bytes]:
         """Yield the payloads of the user events with this name.
@@ -135,16 +126,14 @@ class SerfMembership(AsyncCloseable):
         Raises:
             MembershipUnavailableError: If the agent becomes unavailable.
         """
-        async with self._open_stream(f"user:{name}") as (_, events):
-            with self._translate_errors():
-                async for event in events:
-                    if isinstance(event, SerfUserEvent):
-                        yield event.payload
+        async with self._open_stream(f"user:{name}") as client:
+            while True:
+                yield parse_payload(await client.read_record())
 
     async def set_tags(self, tags: Mapping[str, str | None]) -> None:
         values = {name: value for name, value in tags.items() if value is not None}
         removed = [name for name, value in tags.items() if value is None]
-        await self._run_command(lambda serf: serf.set_tags(values, delete=removed), rejection_error=InvalidRequestError)
+        await self._send("tags", {"Tags": values, "DeleteTags": removed})
 
     async def close(self) -> None:
         self._closed = True
@@ -154,22 +143,13 @@ class SerfMembership(AsyncCloseable):
             if self._command_client is not None:
                 await self._command_client.close()
 
-    async def _run_command(
-        self,
-        command: Callable[[SerfClient], Coroutine[Any, Any, T]],
-        *,
-        rejection_error: type[WarrenerError] = MembershipUnavailableError,
-    ) -> T:
-        with self._translate_errors(rejection_error):
-            client = await self._get_command_client()
-            try:
-                return await command(client)
-            except SerfCommandRejectedError:
-                raise
-            except SerfError:
-                # The problem may affect only this connection, so use a new one for the next command.
-                await client.close()
-                raise
+    async def _send(self, command: str, body: Mapping[str, object]) -> None:
+        """Send a command that the agent rejects only if its content is invalid."""
+        client = await self._get_command_client()
+        try:
+            await client.request(command, body)
+        except SerfCommandRejectedError as error:
+            raise InvalidRequestError(str(error)) from error
 
     async def _get_command_client(self) -> SerfClient:
         async with self._connecting:
@@ -186,61 +166,23 @@ class SerfMembership(AsyncCloseable):
         return await SerfClient.connect(host, port, auth_key=auth_key, response_timeout=self._response_timeout)
 
     @asynccontextmanager
-    async def _open_stream(self, *types: str) -> AsyncIterator[tuple[SerfClient, SerfEventStream]]:
-        with self._translate_errors():
-            client = await self._connect()
+    async def _open_stream(self, *types: str) -> AsyncIterator[SerfClient]:
+        client = await self._connect()
         self._stream_clients.add(client)
         try:
-            with self._translate_errors():
-                events = await client.stream(*types)
-            yield client, events
+            await client.subscribe(*types)
+            yield client
         finally:
             self._stream_clients.discard(client)
             await client.close()
 
-    async def _wait_for_change(self, events: SerfEventStream, deadline: float) -> MembershipChange | None:
+    async def _wait_for_change(self, client: SerfClient, deadline: float) -> MembershipChange | None:
         """Wait for the next change. Return `None` if a full snapshot is due instead."""
         try:
-            with self._translate_errors():
-                async with asyncio.timeout_at(deadline):
-                    return _to_change(await anext(events))
+            async with asyncio.timeout_at(deadline):
+                event = await client.read_record()
         except TimeoutError:
             return None
-
-    @contextmanager
-    def _translate_errors(self, rejection_error: type[WarrenerError] = MembershipUnavailableError) -> Iterator[None]:
-        try:
-            yield
-        except SerfRpcAuthError as error:
-            raise MembershipUnavailableError(
-                f"the Serf agent at {self._address} rejected the key: {error.reason}; "
-                "put its rpc_auth into WARRENER_GOSSIP, as serf://key@host:port"
-            ) from error
-        except SerfCommandRejectedError as error:
-            raise rejection_error(str(error)) from error
-        except SerfError as error:
-            raise MembershipUnavailableError(_describe_error(error)) from error
-
-
-def _describe_error(error: SerfError) -> str:
-    subject, colon, reason = str(error).partition(": ")
-    return f"{subject}{colon}{explain_connection_error(reason)}"
-
-
-def _to_change(event: SerfEvent) -> MembershipChange | None:
-    """Convert a Serf event to a membership change, or return `None` if the full member list must be fetched instead.
-
-    Only the full list can show that Serf has forgotten (reaped) a member.
-    """
-    if isinstance(event, SerfMemberEvent) and event.event != "member-reap":
-        return MembershipChange(_to_members(event.members), is_snapshot=False)
-    return None
-
-
-def _to_members(members: Sequence[SerfMember]) -> tuple[GossipMember, ...]:
-    known = frozenset(MemberStatus)
-    return tuple(
-        GossipMember(member.name, MemberStatus(member.status), member.address, member.tags)
-        for member in members
-        if member.status in known  # Skip the status `none`, which marks a member that the agent knows only indirectly.
-    )
+        if event.fields.get(b"Event") == b"member-reap":
+            return None  # Only the full list can show that Serf has forgotten (reaped) a member.
+        return MembershipChange(parse_members(event), is_snapshot=False)

@@ -11,19 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
-from warrener.membership.serf.rpc.models import (
-    SerfMemberEvent,
-    SerfQueryAck,
-    SerfQueryDone,
-    SerfQueryEvent,
-    SerfQueryResponse,
-    SerfUserEvent,
-    UnknownSerfEvent,
-    parse_event,
-    parse_members,
-    parse_query_record,
-    parse_stats,
-)
+from warrener.membership.serf.rpc.parsers import parse_members, parse_payload, parse_stats
 from warrener.membership.serf.rpc.protocol import (
     ResponsePart,
     SerfProtocolError,
@@ -99,17 +87,15 @@ def test_arbitrary_bytes_raise_only_protocol_error(chunks):
     try:
         parts = [part for chunk in chunks for part in decoder.feed(chunk)]
     except SerfProtocolError:
-        with pytest.raises(SerfProtocolError):
-            decoder.feed(b"")
         return
     assert all(isinstance(part, SerfResponseHeader | SerfResponseBody) for part in parts)
 
 
 @settings(max_examples=case_count(300))
-@given(body=bodies, event=st.sampled_from([b"member-join", b"user", b"query", None]), members=values)
-def test_arbitrary_body_raises_only_protocol_error(body, event, members):
-    unexpected = SerfResponseBody({**body.fields, b"Event": event, b"Members": members})
-    for read in (parse_event, parse_members, parse_stats):
+@given(body=bodies, members=values)
+def test_arbitrary_body_raises_only_protocol_error(body, members):
+    unexpected = SerfResponseBody({**body.fields, b"Payload": members, b"Members": members})
+    for read in (parse_payload, parse_members, parse_stats):
         with suppress(SerfProtocolError):
             read(unexpected)
 
@@ -144,17 +130,13 @@ def test_bytes_are_encoded_in_old_msgpack_format_that_agent_reads():
     [
         (bytes([10, 0, 0, 7]), "10.0.0.7"),
         (bytes(10) + b"\xff\xff" + bytes([10, 0, 0, 7]), "10.0.0.7"),
-        (bytes(15) + b"\x01", "::1"),
+        (bytes(15) + b"\x01", "[::1]"),
         (b"", ""),
         (None, ""),
     ],
 )
 def test_address_is_parsed_from_four_or_sixteen_bytes(raw, host):
-    assert members_of(Addr=raw).host == host
-
-
-def test_ipv6_address_is_bracketed_before_port():
-    assert members_of(Addr=bytes(15) + b"\x01").address == "[::1]:7946"
+    assert members_of(Addr=raw).address == f"{host}:7946"
 
 
 def test_invalid_utf8_stays_readable_and_distinct():
@@ -165,27 +147,6 @@ def test_invalid_utf8_stays_readable_and_distinct():
 
 def test_nil_is_parsed_as_empty_list():
     assert parse_members(SerfResponseBody({b"Members": None})) == ()
-
-
-def test_event_types_are_parsed():
-    user = {b"Event": b"user", b"Name": b"deploy", b"Payload": b"\xff", b"LTime": 9, b"Coalesce": False}
-    assert parse_event(SerfResponseBody(user)) == SerfUserEvent("deploy", b"\xff", 9, coalesce=False)
-    assert parse_event(SerfResponseBody({b"Event": b"member-reap", b"Members": []})) == SerfMemberEvent(
-        "member-reap", ()
-    )
-    query = {b"Event": b"query", b"ID": 5, b"Name": b"where", b"Payload": b"\xff", b"LTime": 9}
-    assert parse_event(SerfResponseBody(query)) == SerfQueryEvent(5, "where", b"\xff", 9)
-    assert parse_event(SerfResponseBody({b"Event": b"burrow", b"ID": 5})) == UnknownSerfEvent("burrow")
-
-
-def test_query_record_types_are_parsed():
-    assert parse_query_record(SerfResponseBody({b"Type": b"ack", b"From": b"hare"})) == SerfQueryAck("hare")
-    assert parse_query_record(
-        SerfResponseBody({b"Type": b"response", b"From": b"hare", b"Payload": b"\xff"})
-    ) == SerfQueryResponse("hare", b"\xff")
-    assert parse_query_record(SerfResponseBody({b"Type": b"done"})) == SerfQueryDone()
-    with pytest.raises(SerfProtocolError):
-        parse_query_record(SerfResponseBody({b"Type": b"carrot"}))
 
 
 def _unpacked(raw: bytes) -> msgpack.Unpacker:

@@ -2,8 +2,8 @@
 
     async with await SerfClient.connect("127.0.0.1", 7373, auth_key="…") as serf:
         print(await serf.list_members())
-        async for event in await serf.stream("member-failed"):
-            ...
+        await serf.subscribe("member-failed")
+        print(await serf.read_record())
 
 The protocol is documented at https://github.com/hashicorp/serf/blob/master/docs/agent/rpc.html.markdown
 """

@@ -8,16 +8,6 @@ their fields, and assigns each body to the preceding header.
 
 The agent uses the old MessagePack format, which has no separate binary type. Strings arrive as bytes, and are decoded
 only where they are known to be text.
-
-The error classes correspond to what the caller can do next:
-
-    SerfError
-    ├── SerfConnectionError    The agent is unreachable or has disconnected. Reconnect.
-    ├── SerfTimeoutError       There was no response in time. The command may have been executed.
-    ├── SerfProtocolError      The peer does not speak Serf's protocol. The connection was closed.
-    ├── SerfStreamOverflowError    Events were read too slowly. Fetch the full state and open a new stream.
-    └── SerfCommandRejectedError   The agent rejected the command. Retrying will not help.
-        └── SerfRpcAuthError   The RPC key is wrong or missing.
 """
 
 from __future__ import annotations
@@ -28,47 +18,15 @@ from typing import Any, TypeAlias
 
 import msgpack
 
-
-class SerfError(Exception):
-    """The base class of this package's errors. No error message contains the RPC key."""
+from warrener.core.errors import MembershipUnavailableError
 
 
-class SerfConnectionError(SerfError):
-    """The agent is unreachable, or the connection to it was lost."""
-
-
-class SerfTimeoutError(SerfError):
-    """The agent did not respond in time."""
-
-
-class SerfProtocolError(SerfError):
+class SerfProtocolError(MembershipUnavailableError):
     """The agent sent data that does not follow Serf's RPC protocol."""
 
 
-class SerfStreamOverflowError(SerfError):
-    """A stream received more unread records than it can buffer."""
-
-
-class SerfCommandRejectedError(SerfError):
-    """The agent rejected a command. `reason` is the agent's error message."""
-
-    def __init__(self, command: str, reason: str) -> None:
-        self.command = command
-        self.reason = reason
-        super().__init__(f"the Serf agent refused {command}: {reason}")
-
-
-class SerfRpcAuthError(SerfCommandRejectedError):
-    """The agent rejected a command because the RPC key is wrong or missing."""
-
-
-_KEY_REASONS = frozenset({"Invalid authentication token", "Authentication required"})
-
-
-def build_rejection_error(command: str, reason: str) -> SerfCommandRejectedError:
-    """Build the error for a rejected command, with the agent's message collapsed to one line."""
-    reason = " ".join(reason.split())
-    return (SerfRpcAuthError if reason in _KEY_REASONS else SerfCommandRejectedError)(command, reason)
+class SerfCommandRejectedError(MembershipUnavailableError):
+    """The agent rejected a command. The connection remains usable."""
 
 
 RPC_VERSION = 1
@@ -123,20 +81,13 @@ class SerfResponseDecoder:
             max_array_len=_MAX_ITEMS,
             max_map_len=_MAX_ITEMS,
         )
-        self._broken = False
 
     def feed(self, data: bytes) -> list[ResponsePart]:
         """Add received bytes and return the parts that are now complete. Raise `SerfProtocolError` on invalid data."""
-        if self._broken:
-            raise SerfProtocolError("the Serf agent's responses cannot be decoded after an earlier protocol error")
         try:
             self._unpacker.feed(data)
             return [_parse_part(item) for item in self._unpacker]
-        except SerfProtocolError:
-            self._broken = True
-            raise
         except (msgpack.UnpackException, ValueError, TypeError, OverflowError) as error:
-            self._broken = True
             raise SerfProtocolError(f"the Serf agent sent bytes that are not MessagePack: {error}") from error
 
 
