@@ -1,11 +1,11 @@
-"""A target that submits jobs to a batch system such as Slurm.
+"""A target that submits jobs to the batch system Slurm.
 
 The worker runs on a login node, which shares the attempt directories with the compute nodes. Attempts are submitted in
 batches (job arrays), and each element of a batch is called a member.
 
 target.py               `BatchTarget`, which combines the modules below
-base.py                 the interface of a batch system: building its commands and parsing their output
-slurm.py                the implementation for Slurm
+base.py                 the types of commands and their results
+slurm.py                builds Slurm's commands and parses their output
 command_runner.py       runs the batch system's commands, with rate limits
 attempt_starter.py      assigns attempts to batches, and avoids nodes on which a task was lost
 submitter.py            groups attempts into batches and submits them

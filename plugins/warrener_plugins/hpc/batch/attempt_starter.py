@@ -19,12 +19,13 @@ from warrener.core.shell_and_paths import keep_exported_functions
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobHandle, JobPostponed
-from warrener_plugins.hpc.batch.base import BatchSubmitDeferred, BatchSubmitRejected, BatchSystem, JobArrayMember
+from warrener_plugins.hpc.batch.base import BatchSubmitRejected, JobArrayMember
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import AttemptToSubmit, JobArrayFileStore, StoredJobArray
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.status_files import prepare_end_event_path, try_block_start
-from warrener_plugins.hpc.batch.submitter import JobArraySubmitter
+from warrener_plugins.hpc.batch.submitter import JobArraySubmitter, SubmitOutcome
 
 _MAX_TRACKED_TASKS: Final = 1000
 _MAX_NODES_PER_TASK: Final = 5
@@ -71,7 +72,7 @@ class BatchAttemptStarter:
     def __init__(
         self,
         attempts: Path,
-        system: BatchSystem,
+        system: SlurmBatchSystem,
         submitter: JobArraySubmitter,
         store: JobArrayFileStore,
         *,
@@ -95,7 +96,7 @@ class BatchAttemptStarter:
         self._reduced_times_s: dict[str, float] = {}
         """The `reduced_time_s` of the batches whose time limit can still be lowered."""
         self._unconfirmed: dict[str, StoredJobArray] = {}
-        self._confirming: dict[str, asyncio.Task[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected]] = {}
+        self._confirming: dict[str, asyncio.Task[SubmitOutcome]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
         """Submit an attempt to the batch system unless it is already submitted. See `Target.start` for the contract.
@@ -133,9 +134,7 @@ class BatchAttemptStarter:
             raise TaskFailedError(FailureCause.REJECTED, result.reason)
         return JobPostponed(result.reason, self._submitter.get_retry_delay_s())
 
-    async def _submit(
-        self, ref: AttemptRef, job: Job, metadata: str
-    ) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected:
+    async def _submit(self, ref: AttemptRef, job: Job, metadata: str) -> SubmitOutcome:
         """Submit an attempt, excluding the nodes that lost earlier attempts of its task unless no other node fits."""
         directory, avoided = self._attempts / ref.file_name, self._excluded_nodes.get_nodes(ref.task)
         await asyncio.to_thread(self.create_attempt_dir, directory, job, metadata)
@@ -225,9 +224,7 @@ class BatchAttemptStarter:
                 emptied.append(batch)
         return emptied
 
-    def _get_confirmation_task(
-        self, name: str
-    ) -> asyncio.Task[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected]:
+    def _get_confirmation_task(self, name: str) -> asyncio.Task[SubmitOutcome]:
         """Return the asyncio task that checks whether a job array from before a restart reached the batch system.
 
         The first call starts the task, and all attempts in the array wait for the same one.
@@ -236,7 +233,7 @@ class BatchAttemptStarter:
             self._confirming[name] = asyncio.create_task(self._confirm(self._unconfirmed[name]))
         return self._confirming[name]
 
-    async def _confirm(self, stored: StoredJobArray) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected:
+    async def _confirm(self, stored: StoredJobArray) -> SubmitOutcome:
         name = stored.batch.name
         try:
             result = await self._submitter.confirm(stored)

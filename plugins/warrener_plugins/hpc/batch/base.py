@@ -1,4 +1,4 @@
-"""The interface of a batch system: pure functions that build commands and parse their output.
+"""The types of batch system commands and their results.
 
 A batch is a group of attempts that is submitted with one command. Its members are numbered from 0 and differ only in
 the attempt that they run. A batch has a unique name, which is the last component of its jobs' working directory. Jobs
@@ -9,15 +9,13 @@ A batch's ID is a number. If the batch was sent to a named cluster, the ID has t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import PurePath
-from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
+from typing import Final, Generic, Literal, NamedTuple, TypeVar
 
-from warrener.core.pilots import PilotConfig
-from warrener.targets.base import Job, JobStatusUnknown
+from warrener.targets.base import JobStatusUnknown
 from warrener.targets.host_checks import HostCommandResult
-from warrener_plugins.hpc.batch.pilot_script import PilotSize
 
 T = TypeVar("T")
 
@@ -51,7 +49,7 @@ class JobArray:
         directory: The directory with the batch's files.
         size: The number of members.
         command: The shell command that runs one member.
-        resource_options: The options from `BatchSystem.build_resource_options`.
+        resource_options: The options from `SlurmBatchSystem.build_resource_options`.
         job_name: The name under which users see the jobs in the batch system.
         reduced_time_s: The time limit to request instead if the one in `resource_options` is not allowed.
     """
@@ -132,89 +130,3 @@ class BatchJobStatus(NamedTuple):
 
 
 JobStatusResult = Sequence[BatchJobStatus] | JobStatusUnknown
-
-
-class BatchSystem(Protocol):
-    """Builds the commands for one kind of batch system, and parses their output."""
-
-    name: str
-    """The name of the batch system in messages."""
-
-    def build_resource_options(self, job: Job) -> Sequence[str]:
-        """Return the options that request a job's resources and time limit.
-
-        Jobs with equal options can share a batch.
-        """
-        ...
-
-    def merge_options(self, resource_options: Sequence[str]) -> Sequence[str]:
-        """Return the options of every submission, followed by a job's own."""
-        ...
-
-    def has_default_options(self, job: Job) -> bool:
-        """Return whether a job's `options` only repeat those of every submission."""
-        ...
-
-    def build_pilot_size_command(self, config: PilotConfig) -> BatchSystemCommand[PilotSize | JobStatusUnknown]:
-        """Return the command that completes the size of a pilot from the nodes and limits of its partition."""
-        ...
-
-    def is_memory_kill(self, errors: bytes) -> bool:
-        """Return whether a job's error output shows that it was killed for its memory. Its state may not show that."""
-        ...
-
-    def get_reduced_time_s(self, job: Job) -> float | None:
-        """Return the job's timeout if `build_resource_options` requests more time than that, and otherwise `None`."""
-        ...
-
-    def build_submit_command(self, batch: JobArray, *, reduce_time: bool = False) -> BatchSystemCommand[SubmitResult]:
-        """Return the command that submits a job array, optionally with its `reduced_time_s`."""
-        ...
-
-    def build_time_limit_command(self, row: BatchJobStatus, time_s: float) -> BatchSystemCommand[bool] | None:
-        """Return the command that lowers the time limit of a job's array, if that limit keeps the job pending."""
-        ...
-
-    def get_clusters(self, resource_options: Sequence[str] = ()) -> str:
-        """Return the clusters that a batch with these options may be sent to, as an argument for the two queries."""
-        ...
-
-    def build_status_command(self, cluster: str = "") -> BatchSystemCommand[JobStatusResult]:
-        """Return the command that lists all of this user's pending, running and recently finished jobs."""
-        ...
-
-    def build_history_command(
-        self, cluster: str = "", *, batch_id: str = "", job_name: str = ""
-    ) -> BatchSystemCommand[JobStatusResult]:
-        """Return the command that lists the latest accounting record of each job with this batch ID, or else name.
-
-        Its result is `JobStatusUnknown` if the batch system keeps no accounting history.
-        """
-        ...
-
-    def build_cancel_command(self, jobs: Mapping[str, Collection[int] | None]) -> BatchSystemCommand[bool]:
-        """Return the command that cancels jobs of several arrays on one cluster.
-
-        The command's result is whether the batch system received the request. Unknown or finished jobs do not count as
-        a failure.
-
-        Args:
-            jobs: The members to cancel, or `None` for all of them, by batch ID.
-        """
-        ...
-
-    def format_job_id(self, batch_id: str, index: int) -> str:
-        """Return the ID by which the batch system's commands know a member of a batch."""
-        ...
-
-    def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
-        """Return the options that keep a job off the given nodes."""
-        ...
-
-    def is_rate_limited(self, result: HostCommandResult) -> bool:
-        """Return whether a command's output shows that the controller is rate limiting this client."""
-        ...
-
-    def describe_wait(self, row: BatchJobStatus) -> str:
-        """Return a user-facing message that explains why a job is suspended or has not started yet."""
-        ...

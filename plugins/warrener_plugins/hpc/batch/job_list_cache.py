@@ -15,9 +15,10 @@ from itertools import islice
 import structlog
 
 from warrener.targets.base import JobStatusUnknown
-from warrener_plugins.hpc.batch.base import PENDING_PHASES, BatchJobStatus, BatchSystem, JobArrayMember, get_cluster
+from warrener_plugins.hpc.batch.base import PENDING_PHASES, BatchJobStatus, JobArrayMember, get_cluster
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import MAX_REMEMBERED_IDS
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 
 log = structlog.get_logger(__name__)
@@ -34,7 +35,7 @@ class BatchQueueCache:
 
     def __init__(
         self,
-        system: BatchSystem,
+        system: SlurmBatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings,
         on_refresh: Callable[[], Awaitable[None]],
@@ -170,7 +171,7 @@ class BatchQueueCache:
             answer = await self._runner.run(self._system.build_status_command(cluster))
             if isinstance(answer, JobStatusUnknown):
                 self._failing_since = self._failing_since if self.error else started_at
-                self.error = f"{self._system.name} has not responded since {self._failing_since}: {answer.reason}"
+                self.error = f"Slurm has not responded since {self._failing_since}: {answer.reason}"
                 self.poll_count += 1
                 log.warning("cannot query the batch system, its jobs keep running", reason=answer.reason)
                 return

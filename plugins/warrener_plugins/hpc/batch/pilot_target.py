@@ -53,10 +53,10 @@ from warrener.targets.base import (
 )
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, PILOT_MEMORY_MESSAGE, read_text, remove_file
-from warrener_plugins.hpc.batch.base import BatchSystem
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.pilot_pool import PilotPool, read_usage
 from warrener_plugins.hpc.batch.pilot_script import PilotRequest, PilotSize
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.status_files import (
     AttemptStartEndMarkerWatcher,
     AttemptStatusFiles,
@@ -109,7 +109,7 @@ class PilotTarget(BatchTarget):
     def __init__(
         self,
         attempts: Path,
-        system: BatchSystem,
+        system: SlurmBatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings = DEFAULT_BATCH_TIMEOUTS,
         stop_poll_interval_s: float = STOP_POLL_INTERVAL_S,
@@ -191,7 +191,7 @@ class PilotTarget(BatchTarget):
                 if isinstance(answer, PilotSize):
                     self._size = answer
                 else:
-                    self._size_error = f"{self._system.name} is not responding: {answer.reason}"
+                    self._size_error = f"Slurm is not responding: {answer.reason}"
                     self._size_retry_s = time.monotonic() + self._timeouts.resubmit_delay_s
             return self._size
 

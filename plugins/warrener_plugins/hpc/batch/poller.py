@@ -21,10 +21,12 @@ from typing import Final
 
 from warrener.core.ids import AttemptRef
 from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
+from warrener.targets.runner import is_slurm_memory_kill
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
-from warrener_plugins.hpc.batch.base import STARTED_PHASES, BatchJobStatus, BatchSystem, JobArrayMember
+from warrener_plugins.hpc.batch.base import STARTED_PHASES, BatchJobStatus, JobArrayMember
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.status_files import (
     AttemptStartEndMarkerWatcher,
     AttemptStatusFiles,
@@ -158,7 +160,7 @@ class BatchJobPoller:
         self,
         attempts: Path,
         store: JobArrayFileStore,
-        system: BatchSystem,
+        system: SlurmBatchSystem,
         queue: BatchQueueCache,
         starter: BatchAttemptStarter,
         *,
@@ -367,7 +369,7 @@ class BatchJobPoller:
 
     def _find_memory_kills(self, ended: Collection[TrackedBatchAttempt]) -> dict[TrackedBatchAttempt, JobFinished]:
         """Return the verdicts of jobs that were killed by polling their memory. Their states do not tell."""
-        killed = (attempt for attempt in ended if self._system.is_memory_kill(self._read_error_output(attempt)))
+        killed = (attempt for attempt in ended if is_slurm_memory_kill(self._read_error_output(attempt)))
         return dict.fromkeys(killed, _KILLED_STATES["memory"])
 
     def _copy_error_output(self, attempts: Sequence[TrackedBatchAttempt]) -> None:
@@ -429,7 +431,7 @@ class BatchJobPoller:
             return JobActive("running")
         if self._queue.error:
             return JobActive("queued", f"submitted, but {self._queue.error}")
-        return JobActive("queued", self._system.describe_wait(row) if row else f"submitted to {self._system.name}")
+        return JobActive("queued", self._system.describe_wait(row) if row else "submitted to Slurm")
 
     async def _evaluate_pending(self, attempt: TrackedBatchAttempt, row: BatchJobStatus) -> JobStatus:
         """Return the status of a pending attempt. If it stays unschedulable for too long, it is rejected."""

@@ -20,7 +20,6 @@ from typing import Final
 from warrener.core.pilots import PilotConfig
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
 from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE, HostCommandResult
-from warrener.targets.runner import is_slurm_memory_kill
 from warrener_plugins.hpc.batch.base import (
     BatchJobPhase,
     BatchJobStatus,
@@ -176,19 +175,21 @@ def build_slurm_env(login_env: Mapping[str, str]) -> dict[str, str]:
 
 
 class SlurmBatchSystem:
-    """The `BatchSystem` for Slurm. Jobs are submitted as the current user.
+    """Builds Slurm's commands and parses their output. Jobs are submitted as the current user.
 
     Args:
         options: Extra `sbatch` options, such as a partition.
         uid: The user's numeric ID, if the commands run on another host.
     """
 
-    name = "Slurm"
-
     def __init__(self, options: Sequence[str] = (), uid: int | None = None) -> None:
         self._options, self._uid = tuple(options), os.getuid() if uid is None else uid
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
+        """Return the options that request a job's resources and time limit.
+
+        Jobs with equal options can share a batch.
+        """
         resources, options = job.resources, dict(job.options)
         gpu = f"gpu:{options.pop('gpu', self._get_default('gpu'))}".rstrip(":")
         lines = [f"--{name}={value}" if value else f"--{name}" for name, value in sorted(options.items())]
@@ -210,6 +211,7 @@ class SlurmBatchSystem:
         return lines
 
     def has_default_options(self, job: Job) -> bool:
+        """Return whether a job's `options` only repeat those of every submission."""
         return all(value and self._get_default(name) == value for name, value in job.options.items())
 
     def _get_default(self, name: str) -> str:
@@ -221,6 +223,7 @@ class SlurmBatchSystem:
         return _get_option(self._options, f"--{name}", letter) or os.environ.get(variable, "")
 
     def build_pilot_size_command(self, config: PilotConfig) -> BatchSystemCommand[PilotSize | JobStatusUnknown]:
+        """Return the command that completes the size of a pilot from the nodes and limits of its partition."""
         argv = ("sinfo", *_select_cluster(self.get_clusters()), "--all", "--exact", "-h", "-o", "%P|%c|%m|%l")
         return BatchSystemCommand(argv, partial(self._parse_pilot_size, config), unset_env=_CLUSTERS_ENV)
 
@@ -242,9 +245,6 @@ class SlurmBatchSystem:
         limit_s = min([_PILOT_TIME_S, *(limit_s for *_, limit_s in nodes if limit_s)])
         time_s = config.time_s or _parse_time_s(self._get_default("time")) or limit_s
         return PilotSize(cpus, memory_bytes, config.gpus, time_s)
-
-    def is_memory_kill(self, errors: bytes) -> bool:
-        return is_slurm_memory_kill(errors)
 
     def _build_memory_option(self, memory_bytes: int, job_options: Sequence[str]) -> str:
         """Request a job's memory per node, or per CPU if the user's defaults do, because some sites allow only that."""
@@ -272,13 +272,16 @@ class SlurmBatchSystem:
         return [*kept, *self.build_exclude_options(excluded)]
 
     def get_reduced_time_s(self, job: Job) -> float | None:
+        """Return the job's timeout if `build_resource_options` requests more time than that, and otherwise `None`."""
         return job.timeout_s if _compute_extra_time_s(job) else None
 
     def get_clusters(self, resource_options: Sequence[str] = ()) -> str:
+        """Return the clusters that a batch with these options may be sent to, as an argument for the two queries."""
         chosen = _get_option([*self._options, *resource_options], "--clusters", "--cluster", "-M")
         return chosen or os.environ.get("SLURM_CLUSTERS") or os.environ.get("SBATCH_CLUSTERS", "")
 
     def build_submit_command(self, batch: JobArray, *, reduce_time: bool = False) -> BatchSystemCommand[SubmitResult]:
+        """Return the command that submits a job array, optionally with its `reduced_time_s`."""
         directory = str(batch.directory)
         # Slurm does not expand `%a` in a path with a backslash. The script's own redirection still works there.
         errors = os.devnull if "\\" in directory else f"{directory.replace('%', '%%')}/%a.log"
@@ -308,6 +311,7 @@ class SlurmBatchSystem:
         )
 
     def build_time_limit_command(self, row: BatchJobStatus, time_s: float) -> BatchSystemCommand[bool] | None:
+        """Return the command that lowers the time limit of a job's array, if that limit keeps the job pending."""
         if not _TIME_LIMIT_REASON_PATTERN.search(row.reason):
             return None
         argv = ("scontrol", *_select_cluster(get_cluster(row.batch_id)), "update",
@@ -315,6 +319,7 @@ class SlurmBatchSystem:
         return BatchSystemCommand(argv, _was_received, rate_class="update", unset_env=_CLUSTERS_ENV)
 
     def build_status_command(self, cluster: str = "") -> BatchSystemCommand[JobStatusResult]:
+        """Return the command that lists all of this user's pending, running and recently finished jobs."""
         separator = _create_separator()
         fields = ("JobArrayID", "State", "Reason", "NodeList", "WorkDir", "PreemptTime")
         columns = ",".join(f"{field}:{separator}" for field in fields)
@@ -326,6 +331,10 @@ class SlurmBatchSystem:
     def build_history_command(
         self, cluster: str = "", *, batch_id: str = "", job_name: str = ""
     ) -> BatchSystemCommand[JobStatusResult]:
+        """Return the command that lists the latest accounting record of each job with this batch ID, or else name.
+
+        Its result is `JobStatusUnknown` if Slurm keeps no accounting history.
+        """
         separator = _create_separator()
         which = ("-j", _get_number(batch_id)) if batch_id else ("-S", "now-7days", "--name", job_name)
         argv = ("sacct", *_select_cluster(cluster), "-p", "-X", "-D", *which,
@@ -334,6 +343,14 @@ class SlurmBatchSystem:
         return BatchSystemCommand(argv, parse, unset_env=_CLUSTERS_ENV)
 
     def build_cancel_command(self, jobs: Mapping[str, Collection[int] | None]) -> BatchSystemCommand[bool]:
+        """Return the command that cancels jobs of several arrays on one cluster.
+
+        The command's result is whether Slurm received the request. Unknown or finished jobs do not count as
+        a failure.
+
+        Args:
+            jobs: The members to cancel, or `None` for all of them, by batch ID.
+        """
         (cluster,) = {get_cluster(batch_id) for batch_id in jobs}
         which = [
             _get_number(batch_id) + ("" if indexes is None else f"_[{_format_ranges(sorted(indexes))}]")
@@ -343,15 +360,19 @@ class SlurmBatchSystem:
         return BatchSystemCommand(argv, _was_received, rate_class="update", unset_env=_CLUSTERS_ENV)
 
     def format_job_id(self, batch_id: str, index: int) -> str:
+        """Return the ID by which Slurm's commands know a member of a batch."""
         return f"{_get_number(batch_id)}_{index}"
 
     def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
+        """Return the options that keep a job off the given nodes."""
         return [f"--exclude={','.join(sorted(nodes))}"] if nodes else []
 
     def is_rate_limited(self, result: HostCommandResult) -> bool:
+        """Return whether a command's output shows that the controller is rate limiting this client."""
         return RATE_LIMIT_PATTERN.search(result.stderr) is not None
 
     def describe_wait(self, row: BatchJobStatus) -> str:
+        """Return a user-facing message that explains why a job is suspended or has not started yet."""
         cluster, reason = get_cluster(row.batch_id), row.reason or row.native_state
         if row.phase == "suspended":
             return "suspended by Slurm"

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import structlog
 
+from warrener.core.concurrency import wait_for_event
 from warrener.targets.base import JobStatusUnknown
 from warrener_plugins.hpc.batch.base import (
     BatchSubmitAccepted,
@@ -25,7 +26,6 @@ from warrener_plugins.hpc.batch.base import (
     BatchSubmitRejected,
     BatchSubmitTooLarge,
     BatchSubmitUnconfirmed,
-    BatchSystem,
     JobArray,
     SubmitResult,
 )
@@ -36,6 +36,7 @@ from warrener_plugins.hpc.batch.job_array_files import (
     JobArrayFileStore,
     StoredJobArray,
 )
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 
 log = structlog.get_logger(__name__)
 
@@ -43,6 +44,7 @@ _REQUIRED_CLEAN_POLLS = 2
 _MAX_BACKOFF_S = 300.0
 _MAX_SEPARATE_NAMES = 10
 """An array has only one job name. Up to this many waiting tasks get their own arrays; more share one, for speed."""
+SubmitOutcome = StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected
 _RequestKey = tuple[tuple[str, ...], float | None]
 """The `resource_options` and `reduced_time_s` that the attempts of an array have in common."""
 
@@ -96,9 +98,7 @@ class _PendingJobArray:
     """Attempts with the same resource options that are waiting to be submitted, and when the wait began."""
 
     since_s: float
-    attempts: list[
-        tuple[AttemptToSubmit, asyncio.Future[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected]]
-    ] = field(default_factory=list)
+    attempts: list[tuple[AttemptToSubmit, asyncio.Future[SubmitOutcome]]] = field(default_factory=list)
 
 
 class JobArraySubmitter:
@@ -107,7 +107,7 @@ class JobArraySubmitter:
     def __init__(
         self,
         store: JobArrayFileStore,
-        system: BatchSystem,
+        system: SlurmBatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings,
         get_job_counts: Callable[[], BatchJobCounts],
@@ -137,14 +137,14 @@ class JobArraySubmitter:
             return 0.0
         return max(0.0, self._backoff_until_s - asyncio.get_running_loop().time())
 
-    async def submit(self, attempt: AttemptToSubmit) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected:
+    async def submit(self, attempt: AttemptToSubmit) -> SubmitOutcome:
         """Submit an attempt as part of a batch, and return that batch or the reason why it was not submitted.
 
         Raises:
             OSError: If the batch cannot be stored.
         """
         loop = asyncio.get_running_loop()
-        future: asyncio.Future[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected] = loop.create_future()
+        future: asyncio.Future[SubmitOutcome] = loop.create_future()
         key = attempt.resource_options, attempt.reduced_time_s
         pending = self._pending.setdefault(key, _PendingJobArray(loop.time()))
         pending.attempts.append((attempt, future))
@@ -154,7 +154,7 @@ class JobArraySubmitter:
             self._batch_full.set()
         return await future
 
-    async def confirm(self, stored: StoredJobArray) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected:
+    async def confirm(self, stored: StoredJobArray) -> SubmitOutcome:
         """Check whether a job array with an unconfirmed submission reached the batch system, and submit it if not."""
         while (accepted := await self._find_started(stored.batch.name)) is None:
             try:
@@ -178,11 +178,7 @@ class JobArraySubmitter:
                 await self._submit_pending(key, pending)
                 continue
             self._batch_full.clear()
-            try:
-                async with asyncio.timeout(remaining_s):
-                    await self._batch_full.wait()
-            except TimeoutError:
-                pass
+            await wait_for_event(self._batch_full, remaining_s)
 
     def _get_due_time_s(self, pending: _PendingJobArray) -> float:
         """Return the time at which a group of pending attempts should be submitted."""
@@ -207,7 +203,7 @@ class JobArraySubmitter:
             pending.since_s = asyncio.get_running_loop().time()
         if not pending.attempts:
             del self._pending[key]
-        result: StoredJobArray | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected
+        result: SubmitOutcome | BatchSubmitTooLarge
         try:
             result = self.get_deferral() or await self._submit_batch([attempt for attempt, _ in entries])
         except Exception as error:  # noqa: BLE001 - the error is passed on to every waiting caller
@@ -241,9 +237,7 @@ class JobArraySubmitter:
         self._deferral, self._backoff_until_s = result, asyncio.get_running_loop().time() + self._backoff_s
         self._resume_below = self._get_job_counts().total * 9 // 10
 
-    async def _submit_batch(
-        self, attempts: Sequence[AttemptToSubmit]
-    ) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected:
+    async def _submit_batch(self, attempts: Sequence[AttemptToSubmit]) -> SubmitOutcome | BatchSubmitTooLarge:
         async with self._lock:
             return await self._submit_until_resolved(
                 await asyncio.to_thread(self._store.create, attempts), unconfirmed=False
@@ -251,7 +245,7 @@ class JobArraySubmitter:
 
     async def _submit_until_resolved(
         self, stored: StoredJobArray, *, unconfirmed: bool
-    ) -> StoredJobArray | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected:
+    ) -> SubmitOutcome | BatchSubmitTooLarge:
         """Submit a job array, and return it with its job ID, or return the reason why it was refused.
 
         If a submission has an unknown outcome, the array is looked for in the batch system and resubmitted if it is not

@@ -29,13 +29,6 @@ class RpcChannelClosedError(UnavailableError):
     """The channel has closed. The helper may or may not have received the request."""
 
 
-class StreamReaderLike(Protocol):
-    """The stream from which responses are read."""
-
-    async def readexactly(self, n: int, /) -> bytes: ...
-    async def readuntil(self, separator: bytes, /) -> bytes: ...
-
-
 class StreamWriterLike(Protocol):
     """The stream to which requests are written."""
 
@@ -95,7 +88,7 @@ class RemoteHelperRpcChannel:
     Call `handshake` first. The `close` callback must close the streams.
     """
 
-    def __init__(self, reader: StreamReaderLike, writer: StreamWriterLike, close: Callable[[], object]) -> None:
+    def __init__(self, reader: asyncio.StreamReader, writer: StreamWriterLike, close: Callable[[], object]) -> None:
         self._reader, self._writer, self._close = reader, writer, close
         self._request_ids = itertools.count()
         self._pending: dict[int, asyncio.Future[Mapping[str, Any]]] = {}

@@ -52,9 +52,6 @@ _RELEASE_TIMEOUT_S = 15.0
 _RETRY_DELAY_S = 5.0
 _READ_TIMEOUT_S = 60.0
 """How long an output reader waits for a response. It occupies a thread while it waits."""
-_MAX_LISTING_CHARS = 256 * 1024 * 1024
-"""The maximum total size of a job listing: the metadata of all jobs, plus `_JOB_OVERHEAD_CHARS` for each."""
-_JOB_OVERHEAD_CHARS = 500
 _MAX_PROGRESS_CHARS = 4_000
 
 
@@ -131,15 +128,9 @@ class RemoteTarget:
         await self._kills.run((job.ref, reason))
 
     async def list_jobs(self) -> Sequence[JobHandle]:
-        found: list[JobHandle] = []
-        size = 0
-        while page := await self._call_with_retry("list_jobs", after=found[-1].ref.file_name if found else ""):
-            with translate_protocol_errors():
-                found += [JobHandle(codec.decode_ref(ref), str(metadata)) for ref, metadata in page]
-                size += sum(_JOB_OVERHEAD_CHARS + len(metadata) for _, metadata in page)
-            if size > _MAX_LISTING_CHARS:
-                raise OSError("the remote host listed more jobs than a worker can have")
-        return found
+        jobs = await self._call_with_retry("list_jobs")
+        with translate_protocol_errors():
+            return [JobHandle(codec.decode_ref(ref), str(metadata)) for ref, metadata in jobs]
 
     async def clean_up(self, job: JobHandle) -> None:
         self._with_secrets.pop(job.ref, None)

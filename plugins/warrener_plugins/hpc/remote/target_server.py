@@ -50,7 +50,6 @@ from warrener_plugins.hpc.remote.store_server import StoreRpcHandler
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 """Marks a job that calls a Python function. See `warrener.sdk.job`."""
-_PAGE_CHARACTERS = 4 * 1024 * 1024
 _JOB_SCRIPTS = (FORK_SERVER_SCRIPT, *NODE_SCRIPTS)
 """The helper's files that are read again whenever a job starts."""
 
@@ -147,22 +146,8 @@ class _TargetRpcHandler(StoreRpcHandler):
         if isinstance(self._target, PilotTarget):
             await self._target.close()
 
-    async def list_jobs(self, after: str) -> Any:
-        """Return one page of the jobs on this host: the next ones whose directory names sort after `after`.
-
-        The list is split into pages because each job's metadata can be long.
-
-        An offset would not be safe: other workers may remove their directories in the meantime, and a job that is
-        skipped would run twice.
-        """
-        page, size = [], 0
-        remaining = (job for job in await self._target.list_jobs() if job.ref.file_name > after)
-        for job in sorted(remaining, key=lambda job: job.ref.file_name):
-            page.append((job.ref, job.metadata))
-            size += len(job.metadata)
-            if size > _PAGE_CHARACTERS:
-                break
-        return page
+    async def list_jobs(self) -> Any:
+        return [(job.ref, job.metadata) for job in await self._target.list_jobs()]
 
     async def clean_up(self, jobs: list[Any]) -> Any:
         return await _gather_errors(self._target.clean_up(JobHandle(codec.decode_ref(ref), "")) for ref in jobs)
