@@ -527,7 +527,7 @@ async def test_closed_broker_requeues_deliveries_and_rejects_calls(broker, conne
     await receive_exactly(subscription, 1)
     await broker.close()
     await broker.close()
-    assert not await broker.is_ready()
+    assert broker.get_error()
     assert "closed" in broker.get_error()
     for call in (
         broker.publish(make_message()),
@@ -544,7 +544,7 @@ async def test_closed_broker_requeues_deliveries_and_rejects_calls(broker, conne
 async def test_open_broker_becomes_ready(broker):
     await broker.declare([JOBS])
     await publish(broker, "a")
-    assert await broker.is_ready()
+    assert not broker.get_error()
     assert not broker.get_error()
 
 
@@ -613,7 +613,7 @@ async def test_closed_subscriptions_are_garbage_collected(broker):
     gc.collect()
     # A library may still hold a reference to the last subscription.
     assert [item() for item in stored[:2]] == [None, None]
-    assert await broker.is_ready()
+    assert not broker.get_error()
 
 
 async def test_subscription_continues_after_reconnect(broker):

@@ -221,9 +221,6 @@ class SimBroker:
         self._subscriptions.append(subscription)
         return subscription
 
-    async def is_ready(self) -> bool:
-        return self._connection is not None
-
     def get_error(self) -> str:
         if self._closed:
             return "this simulated connection was closed"

@@ -203,10 +203,6 @@ class Broker(AsyncCloseable, Protocol):
         """
         ...
 
-    async def is_ready(self) -> bool:
-        """Return whether the broker is currently usable."""
-        ...
-
     def get_error(self) -> str:
         """Return the reason why the broker is currently unusable, or an empty string if no problem is known."""
         ...

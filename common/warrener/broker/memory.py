@@ -232,19 +232,16 @@ def matches_topic(pattern: str, key: str) -> bool:
 def _check_same_arguments(existing: MemoryQueue, queue: QueueDeclaration, owner: object) -> None:
     if existing.exclusive and queue.exclusive and existing.owner is not owner:
         raise BrokerUnavailableError(f"the queue {queue.name} belongs to another connection; close that one first")
-    differences = list(_iter_differences(existing, queue))
+    differences = [
+        f"{name} is {getattr(existing.declared, name)}, wanted {getattr(queue, name)}"
+        for name in ("exclusive", "expires", "max_length", "max_bytes", "rejects_when_full")
+        if getattr(existing.declared, name) != getattr(queue, name)
+    ]
     if differences:
         raise BrokerUnavailableError(
             f"the queue {queue.name} exists with different arguments: {'; '.join(differences)}; delete it, "
             "or upgrade the other services"
         )
-
-
-def _iter_differences(existing: MemoryQueue, queue: QueueDeclaration) -> Iterable[str]:
-    for name in ("exclusive", "expires", "max_length", "max_bytes", "rejects_when_full"):
-        actual, expected = getattr(existing.declared, name), getattr(queue, name)
-        if actual != expected:
-            yield f"{name} is {actual}, wanted {expected}"
 
 
 def _get_loop_time() -> float:
@@ -314,9 +311,6 @@ class MemoryBroker(AsyncCloseable):
         subscription = MemorySubscription(self.node, declared, prefetch=prefetch, on_closed=self._remove_subscription)
         self._subscriptions[subscription] = None
         return subscription
-
-    async def is_ready(self) -> bool:
-        return not self._closed
 
     def get_error(self) -> str:
         return "this connection to the in-process broker was closed" if self._closed else ""

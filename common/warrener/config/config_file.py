@@ -98,13 +98,11 @@ class Configuration:
     """The settings that a user has configured in files.
 
     Attributes:
-        profile: The selected profile, or an empty string.
         values: The entries that are in effect, by setting. Those that the environment overrides are omitted.
         entries: All entries of the files, including those of other profiles.
         untrusted: The entries in `values` that come from the project's file, and that the user's file does not repeat.
     """
 
-    profile: str
     values: Mapping[str, ConfiguredValue]
     entries: tuple[ConfiguredValue, ...]
     untrusted: tuple[ConfiguredValue, ...]
@@ -174,7 +172,7 @@ class Configuration:
             raise InvalidSettingsError("\n".join(problems))
 
 
-NO_CONFIGURATION = Configuration("", {}, (), ())
+NO_CONFIGURATION = Configuration({}, (), ())
 """The configuration for which only the environment counts."""
 
 
@@ -221,7 +219,7 @@ def load_configuration(directory: Path | None = None, profile: str | None = None
     ):  # The server's credentials must not go to another installation.
         server, _ = _parse_file(SERVER_CONFIG_FILE)
         values = {value.setting: value for value in server if not _is_in_environment(value.setting)} | values
-    configuration = Configuration(profile, values, entries, untrusted)
+    configuration = Configuration(values, entries, untrusted)
     for credential in dict.fromkeys(name for names in _CREDENTIALS_BY_ADDRESS.values() for name in names):
         if configuration.get(credential) and not _belongs_to_project(values.get(credential), user_file):
             configuration.protect_credential(credential)

@@ -28,9 +28,7 @@ WorkerName = NewType("WorkerName", str)
 InstanceId = NewType("InstanceId", str)
 """The ID of one start of a worker process. Later instances of the same worker sort after earlier ones."""
 
-ProjectName = NewType("ProjectName", str)
-"""A project's name, as validated by `is_project_name`."""
-DEFAULT_PROJECT = ProjectName("default")
+DEFAULT_PROJECT = "default"
 
 ITEM_NAME_PATTERN = r"(?:[^/\[]+\[[^\]]*\])+"
 """The pattern of a map item's name, `map[key]`. The key may contain any character except a closing bracket."""

@@ -228,7 +228,7 @@ _FOREIGN_FIELD_HINTS = {
         ("times", "attempts", "max_attempts", "max_retries", "retry", "tries", "limit"), "write retries: 3"
     ),
     **dict.fromkeys(
-        ("cwd", "workdir", "working_dir", "chdir", "dir"), "a job starts in the run directory; use cd in shell"
+        ("cwd", "workdir", "working_dir", "chdir", "dir"), "write workdir: project in the task, or use cd in shell"
     ),
     **dict.fromkeys(
         ("gpus", "gpu", "memory", "mem", "ram", "cpus", "cpu", "cores", "ntasks", "nodes", "threads"),

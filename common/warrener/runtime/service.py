@@ -41,13 +41,7 @@ _SIGNAL_DEBOUNCE_S = 0.5
 log = structlog.get_logger("warrener.serve")
 
 
-def run_service(
-    run: Callable[[Settings], Awaitable[None]],
-    *,
-    name: str,
-    settings: Settings | None = None,
-    prepare_settings: Callable[[Settings], Settings] = lambda settings: settings,
-) -> int:
+def run_service(run: Callable[[Settings], Awaitable[None]], *, name: str, settings: Settings | None = None) -> int:
     """Read the settings and run a service with them, together with a Serf agent if one is configured.
 
     Returns:
@@ -58,7 +52,7 @@ def run_service(
     from warrener.runtime.config_sync import sync_dynamic_config
 
     try:
-        configured = prepare_settings(settings or Settings.read())
+        configured = settings or Settings.read()
     except WarrenerError as error:
         return _report_error(name, error)
 

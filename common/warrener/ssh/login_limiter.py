@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
+from warrener.fs.safe_io import try_lock
 from warrener.ssh.client import SshDestination, compute_digest, get_control_dir, write_private_file
 
 WINDOW_S: Final = 610.0
@@ -63,12 +64,8 @@ class FailedLoginFile:
     async def lock(self) -> AsyncIterator[None]:
         """Wait until no other process is logging in to the host, and keep others from doing so."""
         with self._path.with_suffix(".lock").open("a") as file:
-            while True:
-                try:
-                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    break
-                except BlockingIOError:
-                    await asyncio.sleep(_LOCK_POLL_S)
+            while not try_lock(file.fileno()):  # noqa: ASYNC110 - another process holds the lock
+                await asyncio.sleep(_LOCK_POLL_S)
             try:
                 yield
             finally:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Literal, Self
@@ -14,21 +14,19 @@ from warrener.config.base import OptionalPath
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.ids import is_valid_name
-from warrener.core.json_utils import Json
 from warrener.core.pools import (
     DEFAULT_POOL,
     POOL_NAME_PATTERN,
 )
 from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.core.validation_messages import (
-    JsonPath,
     ValidationProblem,
     convert_validation_error,
-    format_path,
     format_problems,
 )
+from warrener.core.yaml_shorthands import ensure_list
 from warrener.scheduling.retries import Duration, PositiveDuration
-from warrener.workflows.loader import parse_yaml
+from warrener.workflows.loader import build_locator, parse_yaml, read_source_file
 from warrener_plugins.autoscaler.policy import ScalingPolicy
 
 _APP_QUEUE_PATTERN = re.compile(r"call\.(.+)")
@@ -44,10 +42,6 @@ class AutoscalerSettings(Settings):
 
 class _StrictModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
-
-
-def _wrap_in_list(value: object) -> object:
-    return [value] if isinstance(value, str) else value
 
 
 class ProcessDriverConfig(_StrictModel):
@@ -99,7 +93,7 @@ class ScriptDriverConfig(_StrictModel):
 class ScalingGroupConfig(_StrictModel):
     """The scaling configuration of one scaling group."""
 
-    serves: Annotated[tuple[str, ...], BeforeValidator(_wrap_in_list)] = Field(min_length=1)
+    serves: Annotated[tuple[str, ...], BeforeValidator(ensure_list)] = Field(min_length=1)
     """The task queues whose backlog drives this group: `env`, `stage`, `job` or `call.APP`."""
     site: str | None = None
     """The site of the group's workers (default: `WARRENER_SITE`). Tasks pinned to other sites are not counted."""
@@ -188,57 +182,20 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
         InvalidSettingsError: If the file is unreadable or invalid. The error lists every problem with its line number.
     """
     try:
-        text = path.read_text(encoding="utf-8-sig")
-    except OSError as error:
-        raise InvalidSettingsError(
-            f"{path}: cannot be read: {error.strerror or error}; check WARRENER_AUTOSCALER"
-        ) from error
-    except UnicodeDecodeError as error:
-        raise InvalidSettingsError(f"{path}: is not valid UTF-8 text (byte {error.start})") from error
-    try:
-        value, lines = parse_yaml(text, str(path))
+        value, lines = parse_yaml(read_source_file(path, str(path)), str(path))
     except InvalidWorkflowError as error:
-        raise InvalidSettingsError(str(error)) from error
+        advice = "; check WARRENER_AUTOSCALER" if isinstance(error.__cause__, OSError) else ""
+        raise InvalidSettingsError(f"{error}{advice}") from error
     if not isinstance(value, dict):
         raise InvalidSettingsError(f"{path}: expected a mapping with the key groups")
-    locate = _build_locator(path, lines)
-    config, problems = _validate_config(value)
-    if config is None or problems:
-        raise InvalidSettingsError("\n".join(format_problems(problems, locate)))
-    return config
-
-
-def _validate_config(value: dict[str, Json]) -> tuple[AutoscalerConfig | None, list[ValidationProblem]]:
-    """Validate each group separately, so that error messages can refer to the valid fields of a group."""
-    raw_groups = value.get("groups")
-    groups: dict[str, ScalingGroupConfig] = {}
-    problems: list[ValidationProblem] = []
-    for name, group in raw_groups.items() if isinstance(raw_groups, dict) else ():
-        try:
-            groups[str(name)] = ScalingGroupConfig.model_validate(group)
-        except ValidationError as error:
-            problems += [
-                problem for problem, _ in convert_validation_error(error, ScalingGroupConfig, ("groups", str(name)))
-            ]
     try:
-        config = AutoscalerConfig.model_validate({**value, "groups": groups} if groups else value)
+        config = AutoscalerConfig.model_validate(value)
+        problems = list(_check_across_groups(config))
     except ValidationError as error:
-        problems += [
-            problem
-            for problem, _ in convert_validation_error(error, AutoscalerConfig, ())
-            if problem.path[:1] != ("groups",) or not problems
-        ]
-        return None, problems
-    return config, [*problems, *_check_across_groups(config)]
-
-
-def _build_locator(path: Path, lines: dict[JsonPath, int]) -> Callable[[JsonPath], str]:
-    def locate(at: JsonPath) -> str:
-        known = next((at[:end] for end in range(len(at), -1, -1) if at[:end] in lines), ())
-        where = f"{path}:{lines.get(known, 1)}"
-        return f"{where}: {format_path(at)}" if at else where
-
-    return locate
+        problems = [problem for problem, _ in convert_validation_error(error, AutoscalerConfig, ())]
+    if problems:
+        raise InvalidSettingsError("\n".join(format_problems(problems, build_locator(str(path), lines))))
+    return config
 
 
 def _check_across_groups(config: AutoscalerConfig) -> Iterator[ValidationProblem]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from datetime import timedelta
 from importlib import import_module
 from random import SystemRandom
+from typing import Any
 
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
@@ -25,7 +26,7 @@ from warrener_services.cli.launch.app_loader import load_apps
 DEFAULT_KINDS = "env,stage,job"
 _KIND_PATTERN = re.compile(r"(?P<kind>[a-z0-9_-]+)(?::(?P<least>\d{1,6})(?:-(?P<most>\d{1,6}))?)?")
 
-WorkerEntryPoint = Callable[[Settings, Broker, MultiKindWorker], Awaitable[None]]
+WorkerEntryPoint = Callable[[Settings, Broker, MultiKindWorker], Coroutine[Any, Any, None]]
 
 
 def parse_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
@@ -100,14 +101,10 @@ def create_multi_kind_worker(
             async with asyncio.TaskGroup() as kind_tasks:
                 for number, (task_queue, serve) in enumerate(entry_points.items()):
                     kind_settings = _derive_kind_settings(settings, task_queue, first=number == 0)
-                    kind_tasks.create_task(_run_kind(serve, kind_settings, broker, multi_worker), name=task_queue)
+                    kind_tasks.create_task(serve(kind_settings, broker, multi_worker), name=task_queue)
             rebalancer.cancel()  # All kinds have exited because they were drained.
 
     return run
-
-
-async def _run_kind(serve: WorkerEntryPoint, settings: Settings, broker: Broker, multi_worker: MultiKindWorker) -> None:
-    await serve(settings, broker, multi_worker)
 
 
 def _get_entry_point(task_queue: str, apps: Sequence[Worker]) -> WorkerEntryPoint:

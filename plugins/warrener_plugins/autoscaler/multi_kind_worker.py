@@ -77,18 +77,15 @@ class MultiKindWorker(SlotSharingWorkerGroup):
         """Wait until all workers are ready, and then rebalance slots until cancelled."""
         await self._complete.wait()
         await asyncio.gather(*(member.ready.wait() for member in self._members.values()))
-        await self._rebalance_periodically()
+        while True:
+            self.rebalance()
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
     def record_demand(self, demand: SchedulerDemand) -> None:
         """Record a scheduler's latest report of waiting and running tasks, and drop the reports that have expired."""
         now_s = self._now_s()
         self._demands[demand.scheduler] = now_s, demand
         self._demands = {name: entry for name, entry in self._demands.items() if now_s - entry[0] < DEMAND_TTL_S}
-
-    async def _rebalance_periodically(self) -> None:
-        while True:
-            self.rebalance()
-            await asyncio.sleep(_POLL_INTERVAL_S)
 
     def rebalance(self) -> None:
         """Redistribute this process's slots among its task queues according to their backlogs.

@@ -25,6 +25,7 @@ from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.config.settings import Settings
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, WarrenerError
 from warrener.core.ids import new_token
 from warrener.core.pools import (
@@ -174,11 +175,7 @@ class AutoscalerService:
         while True:
             wakeup.clear()
             await controller.reconcile(self._now_s())
-            try:
-                async with asyncio.timeout(self._config.every.total_seconds()):
-                    await wakeup.wait()
-            except TimeoutError:
-                pass
+            await wait_for_event(wakeup, self._config.every.total_seconds())
 
     async def _report_forever(self, controller: _GroupScalingController) -> None:
         """Send the group's status every second, regardless of the evaluation interval, to renew the leader lock."""
@@ -194,9 +191,18 @@ class AutoscalerService:
         if not controller.leader_lock.subscribed.is_set():
             return
         report = controller.build_report(self._instance_name)
+        message = Message(
+            CONTROL_EXCHANGE,
+            "autoscaler",
+            report.KIND,
+            encode(report),
+            new_token(self._rng),
+            durable=False,
+            mandatory=False,
+        )
         try:
             async with asyncio.timeout(_REPORT_TIMEOUT_S):
-                await self._broker.publish(_build_control_message("autoscaler", report.KIND, encode(report), self._rng))
+                await self._broker.publish(message)
                 if controller.leader_lock.is_leader and (alert := controller.get_pending_alert()) is not None:
                     await send_alert(self._broker, alert, self._clock.now(), self._rng)
                     controller.mark_alerted(alert)
@@ -345,7 +351,3 @@ class _GroupScalingController:
             action_at=self._action_at,
             error=self._error,
         )
-
-
-def _build_control_message(topic: str, kind: str, body: bytes, rng: Random) -> Message:
-    return Message(CONTROL_EXCHANGE, topic, kind, body, new_token(rng), durable=False, mandatory=False)

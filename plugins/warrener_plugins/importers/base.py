@@ -258,9 +258,9 @@ IMPORTERS = PluginGroup("warrener.importers", "importer", Importer)
 _MAX_NAME_LENGTH = 120
 
 
-def make_unique_name(preferred: str, taken: Container[str], separator: str = "-") -> str:
-    """Return `preferred` if it is not taken. Otherwise, append the separator and the first free number."""
-    numbered = (f"{preferred[:56].strip('-')}{separator}{number}" for number in count(2))
+def make_unique_name(preferred: str, taken: Container[str]) -> str:
+    """Return `preferred` if it is not taken. Otherwise, append a hyphen and the first free number."""
+    numbered = (f"{preferred[:56].strip('-')}-{number}" for number in count(2))
     return next(name for name in chain([preferred], numbered) if name not in taken)
 
 

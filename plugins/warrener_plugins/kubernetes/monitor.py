@@ -13,6 +13,7 @@ from http import HTTPStatus
 from typing import Final
 
 from warrener.core.backoff import Backoff
+from warrener.core.concurrency import wait_for_event
 from warrener.targets.base import JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
 from warrener_plugins.kubernetes import status
 from warrener_plugins.kubernetes.api import KubernetesApi, KubernetesError
@@ -96,9 +97,7 @@ class JobMonitor:
                     self._set_status(await self._get_active_status())
                 except KubernetesError as error:
                     self._set_status(JobStatusUnknown(str(error)))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_RECHECK_S):
-                        await self._changed.wait()
+                await wait_for_event(self._changed, _RECHECK_S)
             ended = await self._finish(self._pod)
         finally:
             if self._follower is not None:

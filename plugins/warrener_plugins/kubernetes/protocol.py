@@ -219,10 +219,8 @@ class PodReport(NamedTuple):
         """Whether SIGTERM has cut the job short. Its exit code then says nothing about its success."""
         return str(self.ended.stop_reason) == pod_runner.TERMINATED
 
-    def get_status(self, kill_reason: Literal["cancelled", "revoked"] | None = None) -> JobFinished | JobLost:
-        """Return the job's final status. `kill_reason` is why a worker has stopped the Pod, if one has."""
-        if self.is_terminated and kill_reason is not None:
-            return replace(self.ended, stop_reason=kill_reason)
+    def get_status(self) -> JobFinished | JobLost:
+        """Return the job's final status."""
         if self.is_terminated:
             return JobLost("the job's Pod was terminated before the job had finished")
         if str(self.ended.stop_reason) == pod_runner.STAGING_FAILED:

@@ -168,20 +168,20 @@ def _explain_interruption(job: Manifest, pod: Manifest, killed: JobFinished) -> 
     if status.get("reason") == "DeadlineExceeded":
         return replace(killed, error=f"it exceeded a time limit of the cluster ({_quote(status)})")
     if failure.get("reason") == "DeadlineExceeded":
-        return _lose(f"no worker monitored its Job for the time of WARRENER_ORPHAN_AFTER ({_quote(failure)})")
+        return JobLost(f"no worker monitored its Job for the time of WARRENER_ORPHAN_AFTER ({_quote(failure)})")
     if disruption := get_condition(pod, "DisruptionTarget"):
         what = {
             "PreemptionByScheduler": "its Pod was preempted",
             "DeletionByTaintManager": "its node was lost",
             "DeletionByPodGC": "its node was lost",
         }.get(disruption.get("reason", ""), "its Pod was evicted")
-        return _lose(f"{what} ({_quote(disruption)})")
+        return JobLost(f"{what} ({_quote(disruption)})")
     if failure.get("reason") == "PodFailurePolicy":
-        return _lose(f"its Pod was evicted, or its node was lost ({_quote(failure)})")
+        return JobLost(f"its Pod was evicted, or its node was lost ({_quote(failure)})")
     if status.get("reason"):
-        return _lose(f"its node stopped or refused its Pod ({_quote(status)})")
+        return JobLost(f"its node stopped or refused its Pod ({_quote(status)})")
     if not pod or "deletionTimestamp" in pod["metadata"] or not has_pod_ended(pod):
-        return _lose(f"its {'Pod' if job else 'Job'} was deleted from outside before its result was read")
+        return JobLost(f"its {'Pod' if job else 'Job'} was deleted from outside before its result was read")
     return None
 
 
@@ -193,7 +193,7 @@ def _explain_container_end(pod: Manifest, killed: JobFinished) -> JobFinished | 
     if reason == "OOMKilled":
         return replace(killed, out_of_memory=True)
     if reason in ("Unknown", "ContainerStatusUnknown") or read_report(pod) is not None:
-        return _lose(f"its node or the node's container runtime was restarted ({reason}, code {state['exitCode']})")
+        return JobLost(f"its node or the node's container runtime was restarted ({reason}, code {state['exitCode']})")
     if reason in ("StartError", "ContainerCannotRun"):
         return _reject(f"its {name} cannot be started ({_quote(state)}); check the task's image and `runner_image`")
     if state is setup and setup["exitCode"] == INCOMPATIBLE_EXIT_CODE:
@@ -206,10 +206,6 @@ def _explain_container_end(pod: Manifest, killed: JobFinished) -> JobFinished | 
 
 def _quote(status: Manifest) -> str:
     return ": ".join(filter(None, (status.get("reason"), status.get("message", "").strip().rstrip("."))))
-
-
-def _lose(reason: str) -> JobLost:
-    return JobLost(reason)
 
 
 def _reject(error: str) -> JobFinished:

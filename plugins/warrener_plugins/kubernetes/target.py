@@ -26,6 +26,7 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.core.backoff import Backoff
+from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
@@ -192,9 +193,7 @@ class KubernetesTarget:
                 break
             if is_known and any(self._polled[ref] != status for ref, status in statuses.items()):
                 break
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(left_s, 1.0)):
-                    await changed.wait()
+            await wait_for_event(changed, min(left_s, 1.0))
         self._polled |= statuses
         return statuses
 

@@ -6,7 +6,6 @@ volume, which may also hold other runs and Warrener's own keys.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -21,8 +20,6 @@ _MAX_MOUNTS: Final = 100
 
 def attach_volume(pod_spec: dict[str, Any], job: Job, source: Mapping[str, Any], root: Path) -> None:
     """Add a job's mounts to its Pod, and create the directories that they need. This function blocks.
-
-    Unless the Pod already has a user, it gets the worker's, so that each can change the other's files.
 
     Args:
         pod_spec: The result of `build_pod_spec`.
@@ -40,9 +37,6 @@ def attach_volume(pod_spec: dict[str, Any], job: Job, source: Mapping[str, Any],
         raise TaskFailedError(FailureCause.ERROR, f"cannot prepare the job's files on the volume: {error}") from error
     pod_spec["volumes"].append({**source, "name": "shared"})
     pod_spec["containers"][0]["volumeMounts"] += mounts
-    context = pod_spec.setdefault("securityContext", {})
-    if "runAsUser" not in context:
-        context |= {"runAsUser": os.getuid(), "runAsGroup": os.getgid()}
 
 
 def _list_mounts(job: Job) -> list[ContainerMount]:

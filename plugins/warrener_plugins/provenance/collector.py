@@ -54,9 +54,9 @@ class SecretNameRedactor:
             text = text.replace(value, REDACTED)
         return redact_for_sharing(DEFER_TOKEN.sub(REDACTED, text))
 
-    def redact_value(self, value: Json, name: str = "") -> Json:
+    def redact_value(self, value: Json) -> Json:
         """Redact a JSON value in two passes, because a secret can appear before the field that identifies it."""
-        return _map_leaves(_map_leaves(value, name, self._redact_by_name), name, self._redact_by_content)
+        return _map_leaves(_map_leaves(value, "", self._redact_by_name), "", self._redact_by_content)
 
     def _redact_by_name(self, value: Json, name: str) -> Json:
         if not _SECRET_NAME_PATTERN.search(name) or is_secret_reference(text := str(value)) or text.startswith("{{"):

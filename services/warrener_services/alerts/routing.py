@@ -13,7 +13,6 @@ from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal
 from urllib.parse import urlsplit
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, field_validator, model_validator
 
@@ -22,10 +21,12 @@ from warrener.config.settings import AlertSettings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.field_types import validate_email_address
 from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.timezones import get_timezone
 from warrener.core.validation_messages import convert_validation_error, format_path
+from warrener.core.yaml_shorthands import ensure_list
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
 from warrener.scheduling.retries import PositiveDuration
-from warrener.workflows.loader import parse_yaml
+from warrener.workflows.loader import parse_yaml, read_source_file
 from warrener.workflows.spec.notify import describe_webhook, is_webhook, validate_webhook_url
 
 _TIME_PATTERN = re.compile(r"([01]?[0-9]|2[0-4]):([0-5][0-9])")
@@ -59,18 +60,11 @@ class QuietHours(BaseModel):
     @field_validator("zone")
     @classmethod
     def _validate_zone(cls, value: str) -> str:
-        try:
-            ZoneInfo(value)
-        except (ZoneInfoNotFoundError, ValueError, OSError) as error:
-            raise ValueError(
-                f"{value[:40]!r} is not a time zone that this host knows; write a name such as 'Europe/Zurich', "
-                "and install the tzdata package if it is missing"
-            ) from error
-        return value
+        return get_timezone(value).key
 
     def get_end(self, moment: datetime) -> datetime | None:
         """Return the end of the quiet period that contains `moment`, or `None` if it is outside of quiet hours."""
-        today = moment.astimezone(ZoneInfo(self.zone)).date()
+        today = moment.astimezone(get_timezone(self.zone)).date()
         for day in (today - timedelta(days=1), today):
             begin, end = self._get_period(day)
             if _DAYS[day.weekday()] in self.days and begin <= moment < end:
@@ -83,7 +77,7 @@ class QuietHours(BaseModel):
 
     def _to_utc(self, day: date, minutes: int) -> datetime:
         days, minutes = divmod(minutes, 24 * 60)
-        local = datetime.combine(day + timedelta(days=days), datetime.min.time(), ZoneInfo(self.zone))
+        local = datetime.combine(day + timedelta(days=days), datetime.min.time(), get_timezone(self.zone))
         return local.replace(hour=minutes // 60, minute=minutes % 60).astimezone(UTC)
 
 
@@ -111,11 +105,7 @@ def get_webhook_name(url: str) -> str:
     return f"{urlsplit(url).hostname}-{hashlib.blake2b(url.encode(), digest_size=4).hexdigest()}"
 
 
-def _wrap_in_list(value: Any) -> Any:
-    return [value] if isinstance(value, str) else value
-
-
-StringList = Annotated[tuple[str, ...], BeforeValidator(_wrap_in_list)]
+StringList = Annotated[tuple[str, ...], BeforeValidator(ensure_list)]
 
 
 class AlertRoute(BaseModel):
@@ -128,14 +118,12 @@ class AlertRoute(BaseModel):
 
     to: StringList = ()
     webhook: StringList = ()
-    kind: Annotated[tuple[AlertKind, ...], BeforeValidator(_wrap_in_list)] = ()
+    kind: Annotated[tuple[AlertKind, ...], BeforeValidator(ensure_list)] = ()
     severity: Severity = Severity.INFO
     """The minimum severity."""
     site: StringList = ()
     owner: StringList = ()
-    quiet: Annotated[
-        tuple[QuietHours, ...], BeforeValidator(lambda value: [value] if isinstance(value, Mapping) else value)
-    ] = ()
+    quiet: Annotated[tuple[QuietHours, ...], BeforeValidator(ensure_list)] = ()
     window: PositiveDuration | None = None
     """How long further alerts are collected after a notification (default: `WARRENER_ALERT_WINDOW`)."""
 
@@ -312,12 +300,7 @@ def _validate_setting(variable: str, check: Any, values: Iterable[str]) -> None:
 
 def _read_routes_file(path: Path) -> tuple[AlertRoute, ...]:
     try:
-        text = path.read_text(encoding="utf-8-sig")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8 text"
-        raise InvalidSettingsError(f"WARRENER_ALERT_ROUTES: {path} cannot be read: {reason}") from error
-    try:
-        value, _ = parse_yaml(text, str(path))
+        value, _ = parse_yaml(read_source_file(path, str(path)), str(path))
     except InvalidWorkflowError as error:
         raise InvalidSettingsError(
             "\n".join(f"WARRENER_ALERT_ROUTES: {problem}" for problem in error.problems)

@@ -91,12 +91,12 @@ async def test_alarm_blocks_publishers_with_reason_while_consumers_continue(
     async with alarm(rabbitmq, what):
         with pytest.raises(BrokerBlockedError, match=rf"dispatches/1.*is blocked: {name} \(low on"):
             await broker.publish(make_message("on its way when the alarm began"))
-        assert not await broker.is_ready()
+        assert broker.get_error()
         assert f"is blocked: {name}" in broker.get_error()
         async with asyncio.timeout(5):
             await receive_until(jobs, "before", "waits in its queue")
     await broker.publish(make_message("after"))
-    assert await broker.is_ready()
+    assert not broker.get_error()
     assert not broker.get_error()
     await receive_until(jobs, "after")
 

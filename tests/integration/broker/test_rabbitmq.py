@@ -105,7 +105,7 @@ async def test_client_reconnects_after_broker_is_killed(node, amqp_url, connect)
         await broker.publish_best_effort([make_message("w", key="wake", exchange=CONTROL_EXCHANGE)])
         await asyncio.wait([waiting], timeout=0.5)
     await waiting
-    await wait_until(broker.is_ready)
+    await wait_until(lambda: not broker.get_error())
 
 
 @pytest.mark.slow
@@ -156,7 +156,7 @@ async def test_frozen_broker_is_detected_and_used_again_after_resuming(node, amq
         await wait_until(has_detected_outage)
     finally:
         node.unpause()
-    await wait_until(broker.is_ready)
+    await wait_until(lambda: not broker.get_error())
     await broker.publish(make_message("c"))
     seen = await receive_until(jobs, "a", "c")
     assert seen["a"].redelivered
@@ -171,7 +171,7 @@ async def test_broker_down_at_startup_is_retried_and_logged_once(node, amqp_url,
             with pytest.raises(BrokerUnavailableError, match=rf"no connection to the broker at 127.0.0.1:{node.port}"):
                 await broker.declare([JOBS])
             subscription = await broker.subscribe([JOBS], prefetch=10)
-            assert not await broker.is_ready()
+            assert broker.get_error()
     finally:
         await asyncio.to_thread(node.start)
     reported = [line for line in logs if line["event"] == "broker unreachable, retrying"]
@@ -236,7 +236,7 @@ async def test_wrong_password_error_hides_password(amqp_url, connect):
         ) as caught:
             await call
         assert "hares" not in str(caught.value)
-    assert not await broker.is_ready()
+    assert broker.get_error()
 
 
 async def test_wrong_virtual_host_is_reported(node, connect):

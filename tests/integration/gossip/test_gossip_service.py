@@ -92,7 +92,7 @@ async def test_static_membership_publishes_empty_snapshot_and_passed_broker_stay
     listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
     async with running(Settings.read(gossip="static://"), broker=broker):
         assert await wait_for_snapshot(listener) == []
-    assert await broker.is_ready()
+    assert not broker.get_error()
     await broker.close()
 
 

@@ -23,11 +23,11 @@ from warrener.broker.rabbitmq.publisher import ConfirmPublisher, MessageNackedEr
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
 from warrener.broker.rabbitmq.topology import (
     check_upstream_exchange,
-    close_channel,
     declare_exchanges,
     declare_queues,
     find_missing_queues,
     open_channel,
+    open_temporary_channel,
     rebind_queues,
 )
 from warrener.broker.topology import find_destination_queue
@@ -103,11 +103,8 @@ class RabbitMQBroker(AsyncCloseable):
             async with asyncio.timeout(self._timeout_s):
                 missing = await find_missing_queues(connection, queues)
                 # Use a separate channel, because the broker closes it if a queue has different arguments.
-                channel = await open_channel(connection)
-                try:
+                async with open_temporary_channel(connection) as channel:
                     await declare_queues(channel, queues, quorum=self._quorum)
-                finally:
-                    await close_channel(channel)
         return missing
 
     async def publish(self, message: Message) -> None:
@@ -169,9 +166,6 @@ class RabbitMQBroker(AsyncCloseable):
             await subscription.close()
             raise
         return subscription
-
-    async def is_ready(self) -> bool:
-        return not self.get_error()
 
     def get_error(self) -> str:
         if self._closed:

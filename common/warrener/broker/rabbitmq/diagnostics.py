@@ -82,13 +82,6 @@ async def diagnose_broker(url: str, queues: Sequence[str]) -> list[BrokerDiagnos
 
 
 async def _diagnose_node(url: URL, queues: Sequence[str]) -> BrokerDiagnostics | BrokerUnavailableError:
-    try:
-        return await _connect_and_diagnose(url, queues)
-    except BrokerUnavailableError as error:
-        return error
-
-
-async def _connect_and_diagnose(url: URL, queues: Sequence[str]) -> BrokerDiagnostics:
     address = BrokerNodes([url]).display_address
     connection = aio_pika.Connection(
         make_url(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
@@ -102,6 +95,8 @@ async def _connect_and_diagnose(url: URL, queues: Sequence[str]) -> BrokerDiagno
         with translate_errors(f"inspecting the broker at {address}"):
             async with asyncio.timeout(_INSPECTION_TIMEOUT_S):
                 return await _collect_diagnostics(connection, address, queues, parse_pool_user(url.user or ""), alarm)
+    except BrokerUnavailableError as error:
+        return error
     finally:
         with suppress(BrokerUnavailableError), translate_errors("closing the broker connection"):
             async with asyncio.timeout(_TIMEOUT_S):

@@ -70,7 +70,7 @@ async def close_channel(channel: Channel) -> None:
 
 
 @asynccontextmanager
-async def _open_temporary_channel(connection: AbstractConnection) -> AsyncIterator[Channel]:
+async def open_temporary_channel(connection: AbstractConnection) -> AsyncIterator[Channel]:
     """Open a channel for a few operations, and always close it afterwards."""
     channel = await open_channel(connection)
     try:
@@ -88,14 +88,14 @@ async def declare_exchanges(connection: AbstractConnection) -> None:
 
 
 async def _declare_exchanges(connection: AbstractConnection, *, passive: bool) -> None:
-    async with _open_temporary_channel(connection) as channel:
+    async with open_temporary_channel(connection) as channel:
         for name, kind in EXCHANGES.items():
             await channel.exchange_declare(name, exchange_type=kind, durable=True, passive=passive)
 
 
 async def check_upstream_exchange(connection: AbstractConnection, pool: str) -> None:
     """Raise `ChannelNotFoundEntity` unless a scheduler has declared the pool's upstream exchange."""
-    async with _open_temporary_channel(connection) as channel:
+    async with open_temporary_channel(connection) as channel:
         await channel.exchange_declare(get_upstream_exchange(pool), passive=True)
 
 
@@ -114,7 +114,7 @@ async def rebind_queues(connection: AbstractConnection, queues: Sequence[QueueDe
     Raises:
         ChannelNotFoundEntity: If a queue or an exchange is missing.
     """
-    async with _open_temporary_channel(connection) as channel:
+    async with open_temporary_channel(connection) as channel:
         await _declare_upstream_exchanges(channel, queues)
         for queue in queues:
             for exchange, key in queue.bindings:
@@ -128,7 +128,7 @@ async def find_missing_queues(connection: AbstractConnection, queues: Iterable[Q
     remaining = deque(queue.name for queue in queues if not queue.exclusive)
     while remaining:
         # The broker closes the channel at each missing queue, so a new channel is needed for the remaining ones.
-        async with _open_temporary_channel(connection) as channel:
+        async with open_temporary_channel(connection) as channel:
             try:
                 while remaining:
                     await channel.queue_declare(remaining[0], passive=True)

@@ -11,7 +11,6 @@ variables from the group's configuration added.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import os
 import re
@@ -36,6 +35,7 @@ from warrener.fs.safe_io import (
     open_for_append,
     open_regular_file,
     read_regular_file,
+    try_lock,
 )
 from warrener.worker.host.drain_signal import DRAIN_SIGNAL
 from warrener_plugins.autoscaler.config import ScalingGroupConfig
@@ -258,9 +258,7 @@ class ProcessDriver:
     def _try_lock(self, number: int) -> int | None:
         """Lock the lock file of the worker with this number, and return its descriptor, or `None` if it is locked."""
         lock = os.open(self._get_path(number, "lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(lock):
             os.close(lock)
             return None
         return lock

@@ -356,8 +356,7 @@ class DagParser:
             elif command in ("JOB", "FINAL", "SUBDAG"):
                 self._add_node(dag, parse_node(statement, dag.directory))
             elif command == "SPLICE":
-                name, file, directory = parse_splice(statement, dag.directory)
-                self._add_splice(dag, line, (name, file, directory))
+                self._add_splice(dag, line, parse_splice(statement, dag.directory))
             elif command in COMMAND_PARSERS:
                 self._sequence += 1
                 if reason := COMMAND_PARSERS[command](dag, statement, self._sequence):
@@ -378,7 +377,6 @@ class DagParser:
                     "FINAL",
                     "SUBDAG",
                     "SPLICE",
-                    "PARENT",
                 )
                 self._report.add_problem(line, f"DAGMan has no command '{format_name(command)}'", command, known)
         except ValueError as error:
