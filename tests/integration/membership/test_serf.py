@@ -83,6 +83,7 @@ async def test_subscribed_events_arrive_unchanged_between_responses(serf):
 async def test_query_is_received_answered_and_completed(serf_agent, serf):
     async with asyncio.timeout(20), await client_of(serf_agent) as other:
         await other.subscribe("query:where")
+        await other.get_stats()  # The agent activates a stream only after it has confirmed it.
         answers = asyncio.create_task(serf.query("where", timedelta(seconds=2)))
         query = await other.read_record()
         await other.respond(query, b"invalid \xff bytes")

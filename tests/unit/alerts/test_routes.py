@@ -202,7 +202,7 @@ routes:
         ('routes:\n  - {to: "a@b.c\\nBcc: eve@b.c"}', "is not an email address"),
         ("routes:\n  - {webhook: http://chat.example.org}", "https://"),
         ("routes:\n  - {to: a@b.c, quiet: {from: '25:00', to: '7:00'}}", "not a time of day"),
-        ("routes:\n  - {to: a@b.c, quiet: {from: '22:00', to: '7:00', zone: Mars/Base}}", "not a time zone"),
+        ("routes:\n  - {to: a@b.c, quiet: {from: '22:00', to: '7:00', zone: Mars/Base}}", "no time zone"),
         ("routes: [", "routes.yaml"),
         ("- a", "expected a mapping"),
     ],
