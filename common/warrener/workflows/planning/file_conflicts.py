@@ -4,14 +4,14 @@ The result of such a race would be nondeterministic. For inputs and outputs, onl
 names that vary within a run are therefore compared only between maps over the same items. Tasks with `when` are
 ignored, because only one of them may run. A reader and a writer are usually already ordered by `file_dependencies.py`.
 
-The opposite rule applies to a job's `files`: a conflict is reported unless it is definitely harmless. A task that runs
-another task's script would succeed with a wrong result, and renaming a file is easy.
+The opposite rule applies to the `files` of a job that works in the project: a conflict is reported unless it is
+definitely harmless. A task that runs another task's script would succeed with a wrong result, and renaming is easy.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations, islice, product
 from pathlib import PurePosixPath
 from typing import NamedTuple
@@ -19,8 +19,15 @@ from typing import NamedTuple
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem, has_scheme
-from warrener.workflows.planning.graph import Reachability, TaskEdges, are_mutually_exclusive, get_guaranteed_edges
+from warrener.workflows.planning.graph import (
+    Ancestry,
+    Reachability,
+    TaskEdges,
+    are_mutually_exclusive,
+    get_guaranteed_edges,
+)
 from warrener.workflows.spec.task import TaskSpec
+from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
 
@@ -60,7 +67,7 @@ def _find_output_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validati
         task = graph.tasks[file.n]
         if file.is_output and not file.items and task.kind is TaskKind.JOB and graph.has_concurrent_items(task):
             yield ValidationProblem((*task.spec_path, "outputs"), _format_item_conflict(task, file.text))
-    ordering = _TaskOrdering(graph.edges)
+    ordering = Ancestry(graph.edges, _MAX_SEARCH_STEPS)
     for writer, file in islice(_iter_overlapping_pairs(files), _MAX_SEARCH_STEPS):
         if ordering.is_exhausted:
             return
@@ -112,13 +119,8 @@ def _find_staging_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validat
             writers[to][source].append(n)
     if graph.reachability is None:
         return
-    ordering = _TaskOrdering(graph.edges)
-    candidates = (
-        (to, pair)
-        for to, by_source in writers.items()
-        for some, others in combinations(by_source.values(), 2)
-        for pair in product(some, others)
-    )
+    ordering = Ancestry(graph.edges, _MAX_SEARCH_STEPS)
+    candidates = ((to, pair) for to, by_source in writers.items() for pair in _iter_pairs_across(by_source.values()))
     for to, (n, m) in islice(candidates, _MAX_SEARCH_STEPS):
         if n != m and graph.may_overlap(n, m, ordering):
             message = f"'{graph.tasks[n].name}' may stage another file to {to} at the same time"
@@ -140,47 +142,32 @@ def _iter_staged_files(task: TaskSpec) -> Iterator[tuple[str, str]]:
 
 def _find_embedded_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[ValidationProblem]:
     """Yield a problem for each inline file of a job (`files`) that another task could overwrite while the job runs."""
-    tasks, ordering, pairs = graph.tasks, None, 0
-    for path, embedded, outputs in _find_contested_paths(tasks):
-        ordering = ordering or _TaskOrdering(
-            [get_guaranteed_edges(task, task_edges) for task, task_edges in zip(tasks, graph.edges, strict=True)]
-        )
-        sides = [*embedded, outputs]
-        candidates = (
-            pair for i in range(len(embedded)) for j in range(i + 1, len(sides)) for pair in product(sides[i], sides[j])
-        )
-        for n, m in candidates:
-            first, other, pairs = tasks[n], tasks[m], pairs + 1
-            if graph.may_overlap(n, m, ordering) or ordering.is_exhausted or pairs > _MAX_SEARCH_STEPS:
+    embedded: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
+    outputs: defaultdict[str, list[int]] = defaultdict(list)
+    for n, task in enumerate(graph.tasks):
+        if task.kind is TaskKind.JOB and prefers_project_dir(task.spec.get("workdir"), task.spec.get("function")):
+            for name in task.spec.get("outputs", ()):
+                outputs[normalize_path(name)].append(n)
+            for name, content in task.spec.get("files", {}).items():
+                embedded[normalize_path(name)][content].append(n)
+    if not embedded:
+        return
+    ordering, pairs = Ancestry([*map(get_guaranteed_edges, graph.tasks, graph.edges)], _MAX_SEARCH_STEPS), 0
+    for path, by_content in embedded.items():
+        for n, m in _iter_pairs_across([*by_content.values(), outputs[path]]):
+            pairs += 1
+            if (n != m and graph.may_overlap(n, m, ordering)) or ordering.is_exhausted or pairs > _MAX_SEARCH_STEPS:
                 message = (
-                    f"'{other.name}' may write a different {path} to the run directory while this task runs; "
-                    "rename one of the files, or declare `outputs` to give this task its own directory"
+                    f"'{graph.tasks[m].name}' may write a different {path} to the project while this task runs; "
+                    "rename one of the files, or set workdir: private"
                 )
-                yield ValidationProblem((*first.spec_path, "files", path), message)
+                yield ValidationProblem((*graph.tasks[n].spec_path, "files", path), message)
                 break
 
 
-def _find_contested_paths(tasks: Sequence[TaskSpec]) -> Iterator[tuple[str, list[list[int]], list[int]]]:
-    """Yield each path of an inline job file (`files`) to which different jobs may write different contents.
-
-    Each result holds the path, the tasks that embed it (grouped by content), and the tasks that declare it as an
-    output.
-    """
-    embedded: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
-    outputs: defaultdict[str, list[int]] = defaultdict(list)
-    for n, task in enumerate(tasks):
-        if task.kind is not TaskKind.JOB:
-            continue
-        # The job's `files` are written to its own directory.
-        if task.spec.get("inputs") or task.spec.get("outputs"):
-            for name in task.spec.get("outputs", ()):
-                outputs[normalize_path(name)].append(n)
-        else:
-            for name, content in task.spec.get("files", {}).items():
-                embedded[normalize_path(name)][content].append(n)
-    for path, by_content in embedded.items():
-        if len(by_content) > 1 or path in outputs:
-            yield path, list(by_content.values()), outputs.get(path, [])
+def _iter_pairs_across(groups: Iterable[Sequence[int]]) -> Iterator[tuple[int, int]]:
+    """Yield each pair of tasks that belong to two different groups."""
+    return (pair for some, others in combinations(groups, 2) for pair in product(some, others))
 
 
 def _iter_overlapping_pairs(files: Sequence[_FileUse]) -> Iterator[tuple[_FileUse, _FileUse]]:
@@ -215,14 +202,16 @@ class _TaskConcurrencyAnalyzer(NamedTuple):
     reachability: Sequence[Reachability] | None
     groups: Mapping[str, int]
 
-    def may_overlap(self, n: int, m: int, ordering: _TaskOrdering) -> bool:
-        """Return whether the tasks with the numbers `n` and `m` might run at the same time."""
+    def may_overlap(self, n: int, m: int, ordering: Ancestry) -> bool:
+        """Return whether the tasks with the numbers `n` and `m` might run at the same time, or False if unknown."""
         first, other = self.tasks[n], self.tasks[m]
         return not (
             first.policy.is_finally != other.policy.is_finally
             or (self.reachability is not None and are_mutually_exclusive(self.reachability[n], self.reachability[m]))
             or self._are_serialized(first, other)
-            or ordering.has_ordering(n, m)
+            or ordering.is_before(n, m)
+            or ordering.is_before(m, n)
+            or ordering.is_exhausted
         )
 
     def has_concurrent_items(self, task: TaskSpec) -> bool:
@@ -235,33 +224,3 @@ class _TaskConcurrencyAnalyzer(NamedTuple):
     def _are_serialized(self, first: TaskSpec, other: TaskSpec) -> bool:
         """Return whether a group limit, such as a map's `max_parallel`, lets only one of the tasks run at a time."""
         return any(self.groups.get(group) == 1 for group in {*first.policy.groups} & {*other.policy.groups})
-
-
-class _TaskOrdering:
-    """Determines which tasks must finish before other tasks start."""
-
-    def __init__(self, edges: Sequence[TaskEdges]) -> None:
-        self._edges = edges
-        self._ancestors: dict[int, set[int]] = {}
-        self._steps = 0
-
-    @property
-    def is_exhausted(self) -> bool:
-        return self._steps > _MAX_SEARCH_STEPS
-
-    def has_ordering(self, first: int, other: int) -> bool:
-        """Return whether one of two tasks depends on the other, directly or indirectly.
-
-        The result is also true once the graph search has exceeded its maximum number of steps.
-        """
-        return first in self._get_ancestors(other) or other in self._get_ancestors(first) or self.is_exhausted
-
-    def _get_ancestors(self, n: int) -> set[int]:
-        if n not in self._ancestors:
-            found, pending = self._ancestors.setdefault(n, set()), [n]
-            while pending and not self.is_exhausted:
-                needs = self._edges[pending.pop()]
-                self._steps += 1 + len(needs)
-                pending += needs.keys() - found
-                found.update(needs)
-        return self._ancestors[n]

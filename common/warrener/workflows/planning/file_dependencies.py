@@ -22,7 +22,6 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from graphlib import TopologicalSorter
 from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
@@ -34,6 +33,8 @@ from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_FINISHED, ON_NOT_FAILED, EdgeCondition, JoinMode
 from warrener.workflows.planning.companions import CompanionFinder
 from warrener.workflows.planning.graph import (
+    MAX_SEARCH_STEPS,
+    Ancestry,
     Reachability,
     TaskEdges,
     TaskTemplateReferences,
@@ -67,8 +68,6 @@ from warrener.workflows.templates.filters import TemplateError, TemplateOutputBu
 
 _MAX_COMPARISONS: Final = 2_000_000
 """The maximum number of pairs of an input and an output that are examined."""
-_MAX_SEARCH_STEPS: Final = 5_000_000
-"""The maximum number of edges that are traversed to find out how tasks are ordered."""
 _MAX_EXPANDED_ITEMS: Final = 10_000
 """The items of a longer list are treated as unknown."""
 _MAX_NAMED_WRITERS: Final = 10
@@ -146,7 +145,7 @@ def infer_file_dependencies(
         message = "too many inputs and outputs may refer to the same files to work out the dependencies between them"
         problems.append(ValidationProblem(("tasks",), f"{message}; give the files of each step their own directory"))
         return FileDependencies({}, needs_params=False)
-    order = _Ancestry([{*needs, *by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)])
+    order = Ancestry([{*needs, *by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)])
     for n, outputs, notice in CompanionFinder(tasks, known, order.is_before).iter_jobs():
         result = by_task.setdefault(n, TaskFileDependencies())
         result.companion_outputs, result.notice = outputs, notice
@@ -355,42 +354,6 @@ def is_task_result(text: str) -> bool:
 # ── Turning matches into edges ──────────────────────────────────────────────────────────────────────────────
 
 
-class _Ancestry:
-    """Answers whether one task depends on another, directly or indirectly, in a graph without cycles."""
-
-    def __init__(self, edges: Sequence[Collection[int]]) -> None:
-        self._edges, self._steps = edges, 0
-        self._answers: defaultdict[int, dict[int, bool]] = defaultdict(dict)
-
-    @cached_property
-    def _depths(self) -> dict[int, int]:
-        depths: dict[int, int] = {}
-        for n in TopologicalSorter(dict(enumerate(self._edges))).static_order():
-            depths[n] = 1 + max(map(depths.__getitem__, self._edges[n]), default=0)
-        return depths
-
-    def is_before(self, first: int, other: int) -> bool:
-        """Return whether `other` depends on `first`. Once there have been too many steps, the answer is always no."""
-        if first in self._edges[other]:
-            return True
-        if not self._edges[other] or self._steps > _MAX_SEARCH_STEPS or self._depths[first] >= self._depths[other]:
-            return False
-        answers, depth = self._answers[first], self._depths[first]
-        pending, seen = [other], {other}
-        while pending:
-            needs = self._edges[n := pending.pop()]
-            if answers.get(n) or first in needs:
-                answers[other] = True
-                return True
-            if n not in answers:
-                self._steps += len(needs)
-                new = [need for need in needs if need not in seen and self._depths[need] > depth]
-                seen.update(new)
-                pending += new
-        answers.update(dict.fromkeys(seen, False))
-        return False
-
-
 class _EdgeBuilder:
     """Selects the matches that are dependencies, and chooses the conditions of their edges."""
 
@@ -399,7 +362,7 @@ class _EdgeBuilder:
         problems: list[ValidationProblem],
     ) -> None:  # fmt: skip
         self._tasks, self._declared, self._matcher, self._problems = tasks, declared, matcher, problems
-        self._declared_order = _Ancestry(declared)
+        self._declared_order = Ancestry(declared)
         self._results: defaultdict[int, TaskFileDependencies] = defaultdict(TaskFileDependencies)
         self._skippable: set[int] = set()
 
@@ -408,8 +371,8 @@ class _EdgeBuilder:
         return compute_reachability(self._tasks, self._declared, [])
 
     @cached_property
-    def _success_order(self) -> _Ancestry:
-        return _Ancestry([*map(get_guaranteed_edges, self._tasks, self._declared)])
+    def _success_order(self) -> Ancestry:
+        return Ancestry([*map(get_guaranteed_edges, self._tasks, self._declared)])
 
     @cached_property
     def _has_branches(self) -> bool:
@@ -457,7 +420,7 @@ class _EdgeBuilder:
             for m in found
             if m.read.n in by_reader and self._results[m.read.n].produced_listings and self._is_listed_path(m.read)
         ]
-        order = _Ancestry(self._extend(self._declared, matches) if cells else ())
+        order = Ancestry(self._extend(self._declared, matches) if cells else ())
         for read, written, *_ in cells:
             if not order.is_before(read.n, written.n) and not order.is_before(written.n, read.n):
                 self._results[read.n].unordered_outputs[to_stars(written.pattern)] = self._tasks[written.n].name
@@ -486,7 +449,7 @@ class _EdgeBuilder:
             for path in _list_star_paths(spec, "outputs"):
                 writers[path].append(n)
         inferred = {n: result.edges for n, result in self._results.items()}
-        order = _Ancestry([{*needs, *inferred.get(n, ())} for n, needs in enumerate(self._declared)] if writers else ())
+        order = Ancestry([{*needs, *inferred.get(n, ())} for n, needs in enumerate(self._declared)] if writers else ())
         for n, spec in jobs.items() if writers else ():
             check_cpu_limit()
             named = {word.text for word in iter_mentioned_paths(spec) if "{" not in word.text}
@@ -534,7 +497,7 @@ class _EdgeBuilder:
         selected: list[_Match] = []
         edges: Sequence[Collection[int]] = self._declared
         for level in ((Overlap.SAME, Overlap.INSIDE), (Overlap.SAME_SHAPE, Overlap.CONTAINS)):
-            order = _Ancestry(edges)
+            order = Ancestry(edges)
             selected += (m for m in matches if m.overlap in level and not order.is_before(m.read.n, m.written.n))
             edges = self._extend(self._declared, selected)
             if cycle := find_cycle(edges):
@@ -816,7 +779,7 @@ def _iter_acyclic(matches: Sequence[_Match], edges: Sequence[Collection[int]]) -
             steps += 1 + len(needs)
             pending += needs - seen
             seen |= needs
-        if steps > _MAX_SEARCH_STEPS:
+        if steps > MAX_SEARCH_STEPS:
             raise _TooComplexError
         if reader not in seen:
             extended[reader].add(writer)

@@ -8,11 +8,12 @@ dependency cycles, dependencies on cases that a switch does not have, and joins 
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial, reduce
-from graphlib import TopologicalSorter
+from functools import cached_property, partial, reduce
+from graphlib import CycleError, TopologicalSorter
 from typing import Any, NamedTuple
 
 from warrener.core.json_utils import Json
@@ -62,6 +63,8 @@ Reachability = Mapping[int, _Outcomes]
 A task that is not listed may have any outcome.
 """
 
+MAX_SEARCH_STEPS = 5_000_000
+"""The maximum number of edges that are traversed to find out how tasks are ordered."""
 _MAX_REACHABILITY_COST = 2_000_000
 """The limit on the number of branching tasks times the number of edges, above which branches are not analyzed.
 
@@ -198,6 +201,47 @@ def validate_finally_tasks(
                 )
 
 
+class Ancestry:
+    """Answers whether one task depends on another, directly or indirectly, in a graph without cycles."""
+
+    def __init__(self, edges: Sequence[Collection[int]], max_steps: int = MAX_SEARCH_STEPS) -> None:
+        self._edges, self._remaining_steps = edges, max_steps
+        self._answers: defaultdict[int, dict[int, bool]] = defaultdict(dict)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether the searches have traversed too many edges."""
+        return self._remaining_steps < 0
+
+    @cached_property
+    def _depths(self) -> dict[int, int]:
+        depths: dict[int, int] = {}
+        for n in TopologicalSorter(dict(enumerate(self._edges))).static_order():
+            depths[n] = 1 + max(map(depths.__getitem__, self._edges[n]), default=0)
+        return depths
+
+    def is_before(self, first: int, other: int) -> bool:
+        """Return whether `other` depends on `first`. Once there have been too many steps, the answer is always no."""
+        if first in self._edges[other]:
+            return True
+        if not self._edges[other] or self.is_exhausted or self._depths[first] >= self._depths[other]:
+            return False
+        answers, depth = self._answers[first], self._depths[first]
+        pending, seen = [other], {other}
+        while pending:
+            needs = self._edges[n := pending.pop()]
+            if answers.get(n) or first in needs:
+                answers[other] = True
+                return True
+            if n not in answers:
+                self._remaining_steps -= len(needs)
+                new = [need for need in needs if need not in seen and self._depths[need] > depth]
+                seen.update(new)
+                pending += new
+        answers.update(dict.fromkeys(seen, False))
+        return False
+
+
 _MAX_CYCLE_NAMES = 20
 """The maximum number of task names that an error message shows for a cycle."""
 
@@ -207,23 +251,14 @@ def find_cycle(needs: Sequence[Collection[int]]) -> list[int]:
 
     `needs` holds the numbers of the upstream tasks of each task. The search is depth-first and does not use recursion.
     """
-    visited = [False] * len(needs)
-    for start in range(len(needs)):
-        path: list[int] = []
-        on_path: set[int] = set()
-        stack = [(start, True)]
-        while stack:
-            n, entering = stack.pop()
-            if not entering:
-                on_path.discard(path.pop())
-                visited[n] = True
-            elif n in on_path:
-                return [*path[path.index(n) :], n]
-            elif not visited[n]:
-                path.append(n)
-                on_path.add(n)
-                stack.append((n, False))
-                stack.extend((need, True) for need in needs[n])
+    sorter = TopologicalSorter[int](dict.fromkeys(range(len(needs)), ()))
+    for n, upstream in enumerate(needs):
+        for need in upstream:
+            sorter.add(need, n)  # The edges are reversed, so that each task of the cycle needs the next one.
+    try:
+        sorter.prepare()
+    except CycleError as error:
+        return list(error.args[1])
     return []
 
 

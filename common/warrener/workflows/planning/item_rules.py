@@ -39,6 +39,7 @@ from warrener.workflows.spec.control_flow import (
 from warrener.workflows.spec.declared_paths import DeclaredPath, list_declared_paths
 from warrener.workflows.spec.globs import list_glob_variables, to_star_pattern, to_templates
 from warrener.workflows.spec.task import TaskSpec
+from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener.workflows.templates.filters import check_cpu_limit
 
 _NOT_INHERITED: Final = {"key": None, "max_parallel": None, "tolerate": 0, "on_failure": "wait", "group_by": ()}
@@ -93,10 +94,7 @@ class _RuleBuilder:
             for field in spec.keys() & {"outputs", "temporary", "optional"}:
                 spec[field] = [splits.get(text, text) for text in spec[field]]
             self._tasks[n] = task = replace(task, spec=spec)
-        if (
-            "optional" in task.spec
-            and (task.spec.get("workdir") or ("project" if "function" in task.spec else "")) == "project"
-        ):
+        if "optional" in task.spec and prefers_project_dir(task.spec.get("workdir"), task.spec.get("function")):
             message = "in the project, a file of an earlier run would count as an optional output or as part of a split"
             self._problems.append(ValidationProblem((*task.spec_path, "outputs"), f"{message}; set workdir: private"))
 

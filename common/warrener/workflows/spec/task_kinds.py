@@ -674,6 +674,11 @@ Workdir = Literal["private", "project"]
 InputMode = Literal["link", "copy", "symlink"]
 
 
+def prefers_project_dir(workdir: str | None, function: str | None) -> bool:
+    """Return whether a job with these fields works in the workflow's directory, provided that its host can see it."""
+    return workdir == "project" or (workdir is None and function is not None)
+
+
 class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """A command to run.
 
@@ -795,7 +800,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     @property
     def prefers_project_dir(self) -> bool:
         """Whether the job works in the workflow's directory, provided that its host can see it."""
-        return self.workdir == "project" or (self.workdir is None and self.function is not None)
+        return prefers_project_dir(self.workdir, self.function)
 
     @model_validator(mode="after")
     def _validate_path_limits(self) -> Self:

@@ -108,12 +108,13 @@ def test_readers_of_same_file_are_not_compared_pairwise() -> None:
 
 
 def job_with_file(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
-    return {"argv": ["true"], "files": {name: content}, **fields}
+    return {"argv": ["true"], "files": {name: content}, "workdir": "project", **fields}
 
 
 @pytest.mark.parametrize("other", [
-    job_with_file("b"), job_with_file("b", "./run.sh"), job_with_file("b", when="params.p == 'x'"), writes("run.sh"),
-    job_with_file("b", needs=["a", "c"], join="any"),
+    job_with_file("b"), job_with_file("b", "./run.sh"), job_with_file("b", when="params.p == 'x'"),
+    job_with_file("b", needs=["a", "c"], join="any"), job_with_file("b", outputs=["x"]),
+    writes("run.sh", workdir="project"),
 ])  # fmt: skip
 def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -> None:
     (description,) = problems({"a": job_with_file("a"), "b": other, "c": job()})
@@ -122,7 +123,7 @@ def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -
 
 @pytest.mark.parametrize("other", [
     job_with_file("a"), job_with_file("b", "other.sh"), job_with_file("b", needs=["c"]),
-    {"argv": ["true"], "files": {"run.sh": "b"}, "outputs": ["x"]},
+    {"argv": ["true"], "files": {"run.sh": "b"}}, writes("run.sh"),
 ])  # fmt: skip
 def test_files_that_cannot_conflict_are_accepted(other: dict[str, Any]) -> None:
     assert not problems({"a": job_with_file("a"), "b": other, "c": job(needs=["a"])})
