@@ -125,13 +125,6 @@ class TaskClassSpec(SpecModel):
     allow: TaskClassAccessSpec | None = None
     max_priority: Priority | None = None
 
-    @model_validator(mode="before")
-    @classmethod
-    def _reject_unsupported(cls, value: Json) -> Json:
-        if isinstance(value, dict) and "preemptible" in value:
-            raise ValueError("'preemptible' is not supported yet; remove it")
-        return value
-
     @model_validator(mode="after")
     def _reject_task_specific(self) -> Self:
         if any(TEMPLATE_OPEN in use.name for use in self.limits):
@@ -143,8 +136,6 @@ class TaskClassSpec(SpecModel):
 
 def _validate_rule_condition(text: str) -> str:
     for name in sorted(parse_requirement(text).names - {*_RULE_ATTRIBUTES}):
-        if name == "dataset":
-            raise ValueError("rules cannot match on data sets yet")
         raise ValueError(
             "rules can use workflow, owner and project, "
             f"not '{format_name(name)}'{suggest_name(name, _RULE_ATTRIBUTES)}"

@@ -29,10 +29,10 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import cache, cached_property, partial
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, Field, ValidationError, model_validator
@@ -75,7 +75,13 @@ from warrener.workflows.planning.target_settings import (
     validate_resource_limits,
     validate_total_time,
 )
-from warrener.workflows.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
+from warrener.workflows.spec.base import (
+    NameSyntaxRule,
+    SpecModel,
+    reject_misplaced_fields,
+    validate_model,
+    validate_name,
+)
 from warrener.workflows.spec.task_kinds import (
     APPLICATION_NAME_REGEX,
     ResourcesSpec,
@@ -90,15 +96,6 @@ if TYPE_CHECKING:
 MAX_TARGETS_FILE_BYTES = 256 * 1024
 """The maximum size of the targets file as JSON."""
 
-_WORKER_SETTING_HINT = "belongs in the settings of this target's workers (WARRENER_TARGET); remove it"
-_UNSUPPORTED_HINT = "is not supported yet; remove it"
-_MISPLACED_FIELD_HINTS = {
-    **dict.fromkeys(
-        ("reach", "ssh", "queue", "root", "python", "at_once", "asks_per_minute", "host_keys"), _WORKER_SETTING_HINT
-    ),
-    **dict.fromkeys(("containers", "image", "conda", "orphan_after", "modules"), _UNSUPPORTED_HINT),
-}
-"""Fields that are not valid in this file, each with advice on what to do instead."""
 _APPLICATION_NAME_RULE = NameSyntaxRule(
     re.compile(APPLICATION_NAME_REGEX.strip("^$")),
     "an application name must have 1 to 64 letters, digits, ., _, + and -",
@@ -275,30 +272,32 @@ def load_active_targets(tx: Transaction, cached: ActiveTargetsConfig) -> ActiveT
         raise ValueError(f"version {row.version} of the targets file cannot be read: {error}") from error
 
 
-def parse_targets_config(
-    value: Json, locate: Callable[[JsonPath], str] = format_location, *, is_applied: bool = False
-) -> TargetsConfig:
+def parse_targets_config(value: Json, *, is_applied: bool = False) -> TargetsConfig:
     """Validate a targets file. Raise `InvalidWorkflowError` with all its problems.
 
     Args:
         value: The content of the file.
-        locate: Formats the location of a problem.
         is_applied: Whether the gateway has already accepted the file. The plug-ins of its targets are then not loaded,
             so that a missing one does not make the whole file unreadable.
     """
-    locate = partial(_format_config_location, locate)
     if value is None:
         return EMPTY_TARGETS_CONFIG
     if not isinstance(value, Mapping):
         raise InvalidWorkflowError(
-            [f"{locate(())}: expected a mapping with targets: and applications:, got {describe_value(value)}"]
+            [f"{_locate(())}: expected a mapping with targets: and applications:, got {describe_value(value)}"]
         )
     problems = list(find_non_json(dict(value)))
     if not problems and len(dump_json(dict(value))) > MAX_TARGETS_FILE_BYTES:
         problems.append(ValidationProblem((), f"is larger than {MAX_TARGETS_FILE_BYTES // 1024} KiB"))
     if problems:
-        raise InvalidWorkflowError(format_problems(problems, locate))
-    found = validate_model(TargetsConfig, _reject_misplaced_fields(value, problems), (), problems)
+        raise InvalidWorkflowError(format_problems(problems, _locate))
+    targets = {
+        name: reject_misplaced_fields(fields, "target", ("targets", name), problems)
+        for name, fields in _get_mapping(value, "targets").items()
+        if isinstance(fields, Mapping)
+    }
+    accepted = {**value, "targets": {**value["targets"], **targets}} if targets else value
+    found = validate_model(TargetsConfig, accepted, (), problems)
     _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "applications"), problems)
     for name, target in found.targets.items() if found is not None else ():
         if not is_applied:
@@ -307,7 +306,7 @@ def parse_targets_config(
             message = f"a target with accounts needs its own name, of at most {_MAX_ACCOUNT_TARGET_LENGTH} characters"
             problems.append(ValidationProblem(("targets", name), message))
     if problems or found is None:
-        raise InvalidWorkflowError(format_problems(sort_problems(problems, value), locate))
+        raise InvalidWorkflowError(format_problems(sort_problems(problems, value), _locate))
     return found
 
 
@@ -348,31 +347,13 @@ def _validate_names(
                 )
 
 
-def _format_config_location(locate: Callable[[JsonPath], str], path: JsonPath) -> str:
-    return locate(path) if path or locate is not format_location else "the targets file"
+def _locate(path: JsonPath) -> str:
+    return format_location(path) if path else "the targets file"
 
 
 def _get_mapping(value: Mapping[str, Any], part: str) -> Mapping[str, Any]:
     found = value.get(part)
     return found if isinstance(found, Mapping) else {}
-
-
-def _reject_misplaced_fields(value: Mapping[str, Any], problems: list[ValidationProblem]) -> dict[str, Json]:
-    """Remove misplaced and unimplemented target fields, and add a problem for each. Return the remaining file."""
-    targets = _get_mapping(value, "targets")
-    if not targets:
-        return dict(value)
-    accepted = {}
-    for name, fields in targets.items():
-        accepted[name] = fields
-        if isinstance(fields, Mapping):
-            misplaced = [field for field in fields if field in _MISPLACED_FIELD_HINTS]
-            problems.extend(
-                ValidationProblem(("targets", name, field), f"'{field}' {_MISPLACED_FIELD_HINTS[field]}")
-                for field in misplaced
-            )
-            accepted[name] = {field: field_value for field, field_value in fields.items() if field not in misplaced}
-    return {**value, "targets": accepted}
 
 
 def diff_configs(before: Json, after: Json) -> list[str]:

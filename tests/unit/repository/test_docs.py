@@ -64,7 +64,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         return
     if text.startswith("targets:"):
         (tmp_path / "targets.yaml").write_text(text)
-        assert load_config_file(tmp_path / "targets.yaml", parse_targets_config)
+        assert load_config_file(tmp_path / "targets.yaml", lambda file, _: parse_targets_config(file))
         return
     if text.startswith("policy:"):
         (tmp_path / "scheduling.yaml").write_text(text)
@@ -74,7 +74,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         return  # `tests/integration/gateway/test_apply.py` applies these examples.
     if text.startswith("sources:"):
         (tmp_path / "sources.yaml").write_text(text)
-        assert load_config_file(tmp_path / "sources.yaml", parse_sources)
+        assert load_config_file(tmp_path / "sources.yaml", lambda file, _: parse_sources(file))
         return
     if text.startswith("systems:"):
         (tmp_path / "external.yaml").write_text(text)

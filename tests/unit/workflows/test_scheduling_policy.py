@@ -90,7 +90,7 @@ def test_forbidden_or_unknown_class_and_excess_priority_are_rejected(fields: dic
         ({"rules": [{"when": "owner like '*'", "priority": 1}] * 2}, r"rules\[0\].when: the rule matches every run"),
         ({"rules": [{"when": "true", "task_class": "bach"}]}, "did you mean 'batch'"),
         ({"classes": {"a": {"reserve": {"jobs": 1}}}}, "classes.a.reserve: 'jobs' is not a task queue"),
-        ({"classes": {"a": {"preemptible": True}}}, "not supported yet"),
+        ({"classes": {"a": {"preemptible": True}}}, "unknown field 'preemptible'"),
         ({"shares": {"weights": {"ada": 0}}}, "shares.weights.ada"),
         ({"low_priority_share": "60%"}, "from 0% to 25%"),
     ],

@@ -93,12 +93,6 @@ def test_init_command_must_be_single_printable_line(line):
     assert hpc(init=[line])[0].startswith("targets.hpc.init[0]: ")
 
 
-@pytest.mark.parametrize("token", ["containers", "image", "conda"])
-def test_unimplemented_fields_are_rejected_by_name(token):
-    (description,) = hpc(**{token: "per owner"})
-    assert description == f"targets.hpc.{token}: '{token}' is not supported yet; remove it"
-
-
 def test_connection_field_error_points_to_worker_setting():
     (description,) = hpc(reach={"ssh": "login.example.org"})
     assert "WARRENER_TARGET" in description

@@ -12,13 +12,6 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, convert_validation_error
 from warrener.workflows.templates import TEMPLATE_OPEN
 
-UNSUPPORTED_FIELDS = {
-    "workflow": ("target",),
-    "task": ("pool", "gang", "preemptible", "user"),
-    "env": (),
-    "approve": ("by",),
-}
-"""Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
 _IMAGE_MESSAGES = dict.fromkeys(("image", "containers"), "write container, as in container: debian:12")
 _MISPLACED_FIELD_MESSAGES = {
     "workflow": {
@@ -44,17 +37,16 @@ _MISPLACED_FIELD_MESSAGES = {
         ),
         "code": "cannot be set per job; submit the code for all jobs with --dir",
     },
+    "target": {
+        name: f"'{name}' belongs in the settings of this target's workers (WARRENER_TARGET); remove it"
+        for name in ("reach", "ssh", "queue", "root", "python", "at_once", "asks_per_minute", "host_keys")
+    },
     "env": {
         "site": "'site' belongs in the task, next to environment:",
         **dict.fromkeys(("init", "config", "pinned", "pinned_digest"), "is set by Warrener"),
     },
 }
 """Fields that are often written in the wrong place, each with a message that says where it belongs."""
-_REJECTED_FIELD_MESSAGES = {
-    level: {name: f"'{name}' is not supported yet; remove it" for name in names}
-    | _MISPLACED_FIELD_MESSAGES.get(level, {})
-    for level, names in UNSUPPORTED_FIELDS.items()
-}
 _TEMPLATED_FIELDS = frozenset({"limits", "produces", "cache"})
 """The fields that all kinds of tasks share and in which templates are allowed."""
 M = TypeVar("M", bound=BaseModel)
@@ -93,11 +85,11 @@ def validate_model(
         return None
 
 
-def reject_unsupported_fields(
+def reject_misplaced_fields(
     fields: Mapping[str, Json], level: str, path: JsonPath, problems: list[ValidationProblem]
 ) -> dict[str, Json]:
-    """Remove unimplemented and misplaced fields, and add a problem for each. Return the remaining fields."""
-    messages = _REJECTED_FIELD_MESSAGES.get(level, {})
+    """Remove misplaced fields, and add a problem for each. Return the remaining fields."""
+    messages = _MISPLACED_FIELD_MESSAGES.get(level, {})
     problems.extend(ValidationProblem((*path, name), messages[name]) for name in fields if name in messages)
     return {name: value for name, value in fields.items() if name not in messages}
 

@@ -139,10 +139,7 @@ class DatasetConditionSpec(_TimeWindowConditionSpec):
     """The path of the partition, which begins with the name of the data set."""
     days: _WindowText | None = None
     """A window of days, with one partition for each. `dataset` can use `day`."""
-    times: (
-        Annotated[ShortText, AfterValidator(lambda text: text if TEMPLATE_OPEN in text else _validate_window(text))]
-        | None
-    ) = None
+    times: _WindowText | None = None
     """A window of times, with one partition for each. `dataset` can use `time`."""
     step: int = Field(default=1, ge=1, le=10_000, strict=True)
     """The distance between the members of the window, in its unit."""
@@ -153,8 +150,7 @@ class DatasetConditionSpec(_TimeWindowConditionSpec):
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
-        is_listed = TEMPLATE_OPEN in (self.times or "")  # The size of a templated list is known only at run time.
-        text = "HOUR" if is_listed else self.days or self.times or "TODAY"
+        text = self.days or self.times or "TODAY"
         window = parse_window(text)
         if (self.days and self.times) or window.counts_runs or (window.unit == "TODAY") == bool(self.times):
             raise ValueError("write either days: with TODAY, or times: with HOUR, MINUTE or SECOND")
@@ -162,7 +158,7 @@ class DatasetConditionSpec(_TimeWindowConditionSpec):
             raise ValueError(f"a window can have at most {MAX_WINDOW_MEMBERS:,} partitions")
         if (self.days or self.times) and TEMPLATE_OPEN not in self.dataset:
             raise ValueError("each partition in the window needs its own name; write NAME/{{ day }} or NAME/{{ time }}")
-        self._validate_window_size(text, is_counted=not is_listed)
+        self._validate_window_size(text, is_counted=True)
         return self
 
 
@@ -237,7 +233,7 @@ CONDITION_SPECS: Mapping[str, type[WaitConditionSpec]] = {
     "file": FileSensorSpec,
     "http": HttpSensorSpec,
 }
-CONDITION_TEMPLATE_FIELDS = ("dataset", "times", "key", "file", "done", "http")
+CONDITION_TEMPLATE_FIELDS = ("dataset", "key", "file", "done", "http")
 """The condition fields that may contain templates."""
 
 

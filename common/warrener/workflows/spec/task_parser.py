@@ -36,7 +36,7 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.spec.base import (
     NON_TEMPLATE_FIELDS,
     NameSyntaxRule,
-    reject_unsupported_fields,
+    reject_misplaced_fields,
     validate_model,
     validate_name,
 )
@@ -95,7 +95,7 @@ class TaskKindSpecParser:
         if kind is TaskKind.STAGE and isinstance(raw, list):
             spec: dict[str, Json] = {"items": raw}
         elif kind is not TaskKind.STAGE and isinstance(raw, dict):
-            spec = reject_unsupported_fields(raw, kind.value, path, self.problems)
+            spec = reject_misplaced_fields(raw, kind.value, path, self.problems)
         else:
             expected = "a list of {from: …, to: …}" if kind is TaskKind.STAGE else "a mapping"
             self.problems.append(
@@ -187,7 +187,7 @@ _MAX_GROUP_COMPARISONS = 10
 
 def parse_defaults(fields: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:
     """Parse the workflow's `defaults` for its tasks."""
-    supported = reject_unsupported_fields(fields, "task", ("defaults",), problems)
+    supported = reject_misplaced_fields(fields, "task", ("defaults",), problems)
     if supported.pop("site", None) is not None:
         problems.append(ValidationProblem(("defaults", "site"), "set the run's site at the top level, next to tasks:"))
     return supported if validate_model(WorkflowDefaultsSpec, supported, ("defaults",), problems) else {}
@@ -255,7 +255,7 @@ class TaskParser:
             message = f"expected a mapping with one of {_KIND_CHOICES}, got {describe_value(raw)}{hint}"
             self.problems.append(ValidationProblem(path, message))
             return None
-        fields = reject_unsupported_fields(raw, "task", path, self.problems)
+        fields = reject_misplaced_fields(raw, "task", path, self.problems)
         fields = self._reject_misplaced_fields(fields, path)
         input_fields = approve.get("fields") if isinstance(approve := fields.get("approve"), dict) else None
         task = self._validate_fields(fields, path)

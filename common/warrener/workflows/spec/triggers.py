@@ -25,7 +25,6 @@ from warrener.core.validation_messages import (
     ValidationProblem,
     describe_value,
     find_non_json,
-    format_location,
     format_problems,
 )
 from warrener.core.yaml_shorthands import OneOrMany, ensure_list
@@ -206,7 +205,7 @@ def parse_trigger(definition: Mapping[str, Json], problems: list[ValidationProbl
     return rule
 
 
-def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_location) -> dict[str, dict[str, Json]]:
+def parse_sources(file: Json) -> dict[str, dict[str, Json]]:
     """Return the event sources in a file with their defaults. Raise `InvalidWorkflowError` with all problems."""
     problems = [*find_non_json(file)]
     raw_sources = {} if problems else validate_to_dict(_EventSourcesFileSpec, file, (), problems).get("sources", {})
@@ -216,7 +215,7 @@ def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_locatio
     for name, rule in rules.items():
         problems.extend(_validate_rule_templates(rule, ("sources", name), ("event", "headers"), "events"))
     if problems:
-        raise InvalidWorkflowError(format_problems(problems, locate))
+        raise InvalidWorkflowError(format_problems(problems))
     return rules
 
 

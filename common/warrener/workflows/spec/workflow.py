@@ -32,7 +32,7 @@ from warrener.sdk.encoding import wrap_templates
 from warrener.workflows.spec.base import (
     NameSyntaxRule,
     SpecModel,
-    reject_unsupported_fields,
+    reject_misplaced_fields,
     validate_model,
     validate_name,
 )
@@ -260,7 +260,7 @@ class WorkflowSpec:
 
 def parse_workflow_spec(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowSpec | None:
     """Parse a definition given as JSON. Return None if its problems prevent parsing the tasks."""
-    raw_fields = reject_unsupported_fields(definition, "workflow", (), problems)
+    raw_fields = reject_misplaced_fields(definition, "workflow", (), problems)
     inherited = (
         validate_model(InheritedSettingsSpec, raw_fields.pop(INHERITED_FIELD, {}), (INHERITED_FIELD,), problems)
         or InheritedSettingsSpec()

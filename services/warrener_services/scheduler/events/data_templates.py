@@ -23,9 +23,8 @@ from warrener.events.wait_conditions import (
     parse_condition,
 )
 from warrener.scheduling.dataset_partitions import validate_partition_path
-from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
+from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
-from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import Template, compile_expression, compile_template, evaluate_condition
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
 from warrener.workflows.templates.time_filters import to_zoned_time
@@ -92,7 +91,7 @@ def _render_condition(
         }
     if "dataset" in condition:
         template = compile_template(condition["dataset"])
-        steps = _list_partition_contexts(condition, run, context, budget)
+        steps = _list_partition_contexts(condition, run)
         budget.eval_budget.consume(_PATH_COST * len(steps))
         paths = [*dict.fromkeys(_render_data_path(template, {**context, **step}, budget) for step in steps)]
         if condition.get("at_least", 0) > len(paths):
@@ -133,9 +132,7 @@ def _get_logical_time(run: RunRow) -> datetime:
     return time
 
 
-def _list_partition_contexts(
-    condition: Json, run: RunRow, context: TemplateContext, budget: TemplateOutputBudget
-) -> list[TemplateContext]:
+def _list_partition_contexts(condition: Json, run: RunRow) -> list[TemplateContext]:
     """Return the template variable (`day` or `time`) for each partition in the window of a data set condition."""
     zone = get_timezone(condition.get("zone", "UTC"))
     if "days" in condition:
@@ -145,13 +142,6 @@ def _list_partition_contexts(
         ]
     if "times" not in condition:
         return [{}]
-    if TEMPLATE_OPEN in condition["times"]:
-        listed = compile_template(condition["times"]).render(context, budget)
-        if not isinstance(listed, (list, tuple)) or len(listed) > MAX_WINDOW_MEMBERS:
-            raise ValueError(
-                f"times: expected a list of at most {MAX_WINDOW_MEMBERS:,} times, got {describe_value(listed)}"
-            )
-        return [{"time": time} for time in listed[:: condition["step"]]]
     window = parse_window(condition["times"])
     start, end = window.get_interval(_get_logical_time(run), zone)
     times = (start + (end - start) // window.size * n for n in range(0, window.size, condition["step"]))

@@ -241,7 +241,7 @@ def test_all_problems_are_reported_together():
         ({"argv": ["a"], "files": {"../x": "y"}}, "must be a relative path inside the run directory"),
         ({"argv": ["a"], "files": {"x": "y" * 300_000}}, "more than 256 KiB"),
         ({"argv": ["a"], "env": {"A B": "y"}}, "tasks.t.env.A B"),
-        ({"argv": ["a"], "user": "x"}, "tasks.t.user: 'user' is not supported yet"),
+        ({"argv": ["a"], "user": "x"}, "tasks.t.user: unknown field 'user'"),
         ({**JOB, "if": "true"}, "tasks.t.if: unknown field 'if'; write when: EXPRESSION in a task"),
         ({**JOB, "loop": ["a"]}, "tasks.t.loop: unknown field 'loop'; write for_each: [ITEM, …] in a task"),
         ({**JOB, "trigger_rule": "all_done"}, "to run a task after a failure, write join: all_done"),
@@ -297,7 +297,7 @@ def test_all_problems_are_reported_together():
         ({**JOB, "approve": "2h"}, "tasks.t.approve: expected true, or a mapping such as {timeout: 2h}, got the text"),
         ({**JOB, "approve": {"timeuot": 1}}, "tasks.t.approve.timeuot: unknown field 'timeuot'; did you mean"),
         ({**JOB, "needs": [{"task": "u" * 1000, "each": True}]}, "tasks.t.needs[0]: there is no task 'uuu"),
-        ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not supported yet"),
+        ({**JOB, "gang": 4}, "tasks.t.gang: unknown field 'gang'"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
         ({**JOB, "call": {"function": "a.b"}}, "workflow, wait, driver, external; this one has argv and call"),
         ({}, "shell, argv, environment, stage, call, switch, workflow, wait, driver, external; this one has none"),
@@ -790,7 +790,6 @@ def test_default_retry_grow_is_ignored_for_task_without_that_field():
 @pytest.mark.parametrize(
     ("fields", "description"),
     [
-        *(({word: True}, f"'{word}' is not supported yet") for word in ("gang", "preemptible")),
         ({"hold": True}, "wait for manual approval, write approve: true"),
     ],
 )
