@@ -23,7 +23,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from io import StringIO
@@ -54,29 +54,6 @@ from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener.workflows.spec.workflow import get_size_error
 from warrener.workflows.templates.compiler import iter_strings
 
-WorkflowLoader = Callable[[str], Json]
-
-
-def inline_files(
-    definition: dict[str, Json], directory: ConfinedFileReader, load: WorkflowLoader, problems: list[ValidationProblem]
-) -> dict[str, Json]:
-    """Return the definition with the files it references embedded.
-
-    All files must be inside `directory`. `load` parses the file of a sub-workflow.
-    """
-    workflows = definition.get("workflows")
-    if isinstance(workflows, dict) and any(isinstance(body, str) for body in workflows.values()):
-        definition = {
-            **definition,
-            "workflows": {
-                name: _load_sub_workflow(body, directory, load, ("workflows", name), problems)
-                if isinstance(body, str)
-                else body
-                for name, body in workflows.items()
-            },
-        }
-    return definition
-
 
 def inline_software_files(
     definition: dict[str, Json], directory: ConfinedFileReader, problems: list[ValidationProblem]
@@ -87,26 +64,27 @@ def inline_software_files(
 
 
 def _load_sub_workflow(
-    name: str, directory: ConfinedFileReader, load: WorkflowLoader, path: JsonPath, problems: list[ValidationProblem]
+    name: str, directory: RecordingFileReader, path: JsonPath, problems: list[ValidationProblem]
 ) -> Json:
+    """Return the content of a sub-workflow's file, which must be inside `directory`."""
     try:
-        found = load(name)
+        found = parse_yaml(directory.read_definition(name), name)[0]
     except UnreadableFileError as error:
         problems.append(ValidationProblem(path, str(error)))
         return {}
     if not isinstance(found, dict):
         problems.append(ValidationProblem(path, f"{name}: a workflow must be a mapping with tasks:"))
         return {}
-    return inline_files(found, directory, lambda inner: _reject_nested_file(inner, path, problems), problems)
+    for inner in _get_workflow_files(found).values():
+        message = "a sub-workflow file cannot reference another workflow file"
+        problems.append(ValidationProblem(path, f"{message}; list {inner} in the top-level workflows:"))
+    return found
 
 
-def _reject_nested_file(name: str, path: JsonPath, problems: list[ValidationProblem]) -> Json:
-    problems.append(
-        ValidationProblem(
-            path, f"a sub-workflow file cannot reference another workflow file; list {name} in the top-level workflows:"
-        )
-    )
-    return {}
+def _get_workflow_files(definition: Mapping[str, Json]) -> dict[str, str]:
+    """Return the file of each sub-workflow that has one, by the sub-workflow's name."""
+    workflows = definition["workflows"] if isinstance(definition.get("workflows"), dict) else {}
+    return {name: body for name, body in workflows.items() if isinstance(body, str)}
 
 
 _UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
@@ -226,9 +204,8 @@ def load_workflow(
         if "include" in value:
             includer = _Includer(directory, Path(name).parent, value, locate)
             value, locate = includer.resolve(path_or_text), includer.locate
-        value = inline_files(
-            value, directory, lambda other: parse_yaml(directory.read_definition(other), other)[0], problems
-        )
+        for inner, file in _get_workflow_files(value).items():
+            value["workflows"][inner] = _load_sub_workflow(file, directory, ("workflows", inner), problems)
         value = inline_software_files(value, directory, problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
@@ -380,7 +357,7 @@ def parse_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, 
         raise InvalidWorkflowError([f"{name}: {message}"])
     builder = _YamlTreeBuilder(_is_list_item if is_params else _is_parameter_or_item)
     try:
-        for event in _iter_yaml_events(text):
+        for event in yaml.parse(text, _LOADER):
             builder.handle_event(event)
     except _UnsupportedYamlError as unsupported:
         message = explain_unquoted_template(text, unsupported.line) or str(unsupported)
@@ -394,14 +371,6 @@ def parse_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, 
         line, message = find_control_character(text)
         raise InvalidWorkflowError([f"{name}:{line}: {message}"]) from error
     return builder.value, builder.lines
-
-
-def _iter_yaml_events(text: str) -> Iterator[yaml.Event]:
-    loader = _LOADER(text)
-    try:
-        yield from iter(loader.get_event, None)
-    finally:
-        loader.dispose()
 
 
 class _UnsupportedYamlError(Exception):

@@ -166,8 +166,6 @@ class WorkflowDefinition:
     _graph: _DeclaredGraph | None = field(repr=False)
     """What is needed to infer the dependencies from files again, if they can depend on the parameters of a run."""
     _uncached_tasks: frozenset[str] = field(repr=False)
-    _shared_plans: dict[int, TaskPlan] = field(default_factory=dict, init=False, repr=False)
-    """The plans of tasks that have turned out to be the same for every run, by task number."""
 
     @classmethod
     def parse(
@@ -309,10 +307,7 @@ class WorkflowDefinition:
             problems = [] if problems is None else problems
             parsed = self._get_tasks(context, eval_budget, problems)
             relative = get_project_paths(self.params, filled, self.directory)
-            shared = self._shared_plans if parsed is self._tasks else {}
-            tasks, size = plan_tasks(
-                parsed, context, run.priority, eval_budget, problems, shared_plans=shared, command_params=relative
-            )
+            tasks, size = plan_tasks(parsed, context, run.priority, eval_budget, problems, command_params=relative)
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
         if run.is_throttled and "" not in self.groups:
@@ -346,16 +341,16 @@ class WorkflowDefinition:
             eval_budget: Accumulates the cost of evaluating templates.
 
         Raises:
-            InvalidWorkflowError: If there is no such sub-workflow, or if it is invalid with the inherited settings.
+            InvalidWorkflowError: If the sub-workflow is invalid with the inherited settings.
         """
-        if workflow not in self.children:
-            raise InvalidWorkflowError([f"the run was edited and no longer has the sub-workflow {workflow}"])
+
+        def get_context() -> dict[str, Json]:
+            return {"params": self.resolve_params(params), "run": self._get_run_fields(run)}
 
         def resolve(use: LimitUse) -> LimitUse:
             if TEMPLATE_OPEN not in use.name:
                 return use
-            context = {"params": self.resolve_params(params), "run": self._get_run_fields(run)}
-            return resolve_limit(use, context, eval_budget, ("tasks", task, "limits"))
+            return resolve_limit(use, get_context(), eval_budget, ("tasks", task, "limits"))
 
         raw_task = self.definition["tasks"].get(task, {})
         inner = apply_inheritance(
@@ -366,10 +361,7 @@ class WorkflowDefinition:
             is_uncached=task in self._uncached_tasks,
         )
         if software := merge_software({}, self.definition.get("defaults", {})):
-            context, problems = (
-                {"params": self.resolve_params(params), "run": self._get_run_fields(run)},
-                list[ValidationProblem](),
-            )
+            problems, context = list[ValidationProblem](), get_context()
             software = render_spec(TaskKind.ENV, software, context, ("defaults",), problems, eval_budget=eval_budget)
             if problems:
                 raise InvalidWorkflowError(format_problems(problems))

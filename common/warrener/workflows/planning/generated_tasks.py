@@ -8,6 +8,7 @@ from typing import Any
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import describe_value
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.planning.sub_workflow_validation import list_called_workflows
 from warrener.workflows.spec.secrets import find_secret_references
 
@@ -59,18 +60,19 @@ def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: J
     workflows = additions.get("workflows") or {}
     if not isinstance(workflows, dict):
         raise InvalidWorkflowError([f"workflows: expected a mapping of names, got {describe_value(workflows)}"])
-    used = _collect_workflows(existing, definition)
+    bodies = definition.get("workflows") or {}
+    used = find_downstream(list_called_workflows(definition), lambda name: list_called_workflows(bodies[name]))
     problems = [f"tasks.{name}: {_format_name_conflict(existing[name])}" for name in added if name in existing]
     problems += [
         f"workflows.{name}: the run already uses this name; choose another"
         for name, body in workflows.items()
-        if used.get(name, body) != body
+        if name in used and bodies[name] != body
     ]
     if problems:
         raise InvalidWorkflowError(problems)
     tasks = {name: _add_generated_needs(task, parent, added) for name, task in existing.items()}
     extended = {**definition, "tasks": tasks | added}
-    return extended | ({"workflows": {**(definition.get("workflows") or {}), **workflows}} if workflows else {})
+    return extended | ({"workflows": bodies | workflows} if workflows else {})
 
 
 def find_generators(definition: Mapping[str, Any]) -> set[str]:
@@ -94,18 +96,6 @@ def is_extension_of(extended: Mapping[str, Any], original: Mapping[str, Any]) ->
 def has_tasks(output: Json) -> bool:
     """Return whether a task's output lists tasks to add to the run."""
     return isinstance(output, dict) and bool(output.get("tasks"))
-
-
-def _collect_workflows(tasks: Mapping[str, Json], definition: Mapping[str, Any]) -> dict[str, Json]:
-    """Return the sub-workflows that the given tasks run, directly or indirectly."""
-    bodies, found = definition.get("workflows") or {}, dict[str, Json]()
-    pending = list_called_workflows({"tasks": tasks})
-    while pending:
-        name = pending.pop()
-        if name not in found and isinstance(bodies.get(name), dict):
-            found[name] = bodies[name]
-            pending += list_called_workflows(bodies[name])
-    return found
 
 
 # ── Helpers for raw tasks, which may be malformed because they are validated later ──────────────────────────

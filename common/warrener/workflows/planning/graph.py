@@ -300,7 +300,7 @@ def collect_references(
         found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
     problems.extend(_validate_retry_changes(task, found, workflow.params))
     if "cache" in task.data and (found.attempt or task.policy.retries.change):
-        message = "a cached task must be the same in every attempt; do not use attempt or retry.change with cache"
+        message = "a cached task must be the same in every attempt; do not use attempt or retries.change with cache"
         problems.append(ValidationProblem((*task.task_path, "cache"), message))
     if for_each is None or task.inherits_items:
         return TaskTemplateReferences(found)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -198,9 +199,7 @@ def _evaluate_list(over: Json, context: Mapping[str, Json], budget: TemplateOutp
 
 def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     values = {name: _evaluate_list(over, context, budget) for name, over in fields["matrix"].items()}
-    max_items, size = fields.get("max_items", DEFAULT_MAX_ITEMS), 1
-    for axis in values.values():
-        size *= len(axis)
+    max_items, size = fields.get("max_items", DEFAULT_MAX_ITEMS), math.prod(map(len, values.values()))
     if size > max_items * 10:  # This is the size before `exclude` is applied.
         raise TemplateError(
             f"{size:,} combinations exceed max_items ({max_items:,}); raise max_items if this is intended"

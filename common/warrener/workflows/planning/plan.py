@@ -188,10 +188,6 @@ class ParsedTask:
     data: Mapping[str, Json] = field(default_factory=dict)
     """The task's data fields, as returned by `split_map_data`, and `gather` (see `get_item_fields`)."""
 
-    @property
-    def spec_path(self) -> JsonPath:
-        return self.plan.spec_path
-
 
 def plan_tasks(
     parsed: Sequence[ParsedTask],
@@ -200,13 +196,11 @@ def plan_tasks(
     eval_budget: TemplateCostBudget,
     problems: list[ValidationProblem],
     *,
-    shared_plans: dict[int, TaskPlan],
     command_params: Mapping[str, Json],
 ) -> tuple[tuple[TaskPlan, ...], int]:
     """Plan the tasks of a run. Return the task plans and the total size of their specs.
 
-    `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`. `shared_plans`
-    collects the plans that later runs can reuse, by task number. Reuse changes neither the result nor the cost.
+    `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`.
     `command_params` replaces some parameters in the jobs that run a command.
 
     Raises:
@@ -217,14 +211,8 @@ def plan_tasks(
     large = LargeParameters(known["params"])
     for_commands = {**known, "params": {**known["params"], **command_params}}
     for task in parsed:
-        if (planned := shared_plans.get(task.plan.n)) is not None:
-            eval_budget.cost += _SPEC_COST + len(planned.spec_json)
-        else:
-            cost_before = eval_budget.cost
-            context = for_commands if task.plan.kind is TaskKind.JOB and "function" not in task.plan.spec else known
-            planned = _plan_task(_refer_to_large_params(task, large), context, eval_budget, problems)
-            if not problems and _is_reusable(task, planned, eval_budget.cost - cost_before):
-                shared_plans[planned.n] = planned
+        context = for_commands if task.plan.kind is TaskKind.JOB and "function" not in task.plan.spec else known
+        planned = _plan_task(_refer_to_large_params(task, large), context, eval_budget, problems)
         if priority is not None and priority != planned.priority:
             planned = replace(planned, priority=priority)
         tasks.append(planned)
@@ -237,13 +225,6 @@ def plan_tasks(
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
     return tuple(tasks), size
-
-
-def _is_reusable(task: ParsedTask, planned: TaskPlan, cost: int) -> bool:
-    """Return whether a task's plan is the same for every run, and only holds templates for which it is too early."""
-    references = task.references
-    is_same = not (references.params or references.run or task.for_each)
-    return is_same and planned.is_unresolved and cost == _SPEC_COST + len(planned.spec_json)
 
 
 def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:
@@ -318,7 +299,7 @@ def _plan_task(
     if task.is_constant:
         return task.plan
     spec, is_unresolved = _render_or_defer(task, known, eval_budget, problems)
-    text = serialize_spec(spec, task.spec_path, problems)
+    text = serialize_spec(spec, task.plan.spec_path, problems)
     eval_budget.cost += _SPEC_COST + len(text)
     return replace(task.plan, spec=spec, is_unresolved=is_unresolved, spec_json=text)
 
@@ -349,7 +330,7 @@ def _render_or_defer(
     Return the spec and whether it is unresolved. Templates that can already be rendered are evaluated now to find
     errors early, unless `when` may prevent the task from running.
     """
-    plan, path, references = task.plan, task.spec_path, task.references
+    plan, path, references = task.plan, task.plan.spec_path, task.references
     guarded = task.when is not None and not _is_true_at_submission(task, known, eval_budget, problems)
     if not guarded and "gather" not in task.data:
         context, is_deferred = {**known, "attempt": 1, **FIRST_ITERATION_CONTEXT}, references.is_deferred
@@ -395,7 +376,7 @@ def _plan_map(
     else:
         task = replace(task, references=task.references | for_each.references)
     unresolved_spec = _build_unresolved_spec(task, known, when=when, for_each=fields)
-    text = serialize_spec(unresolved_spec, task.spec_path, problems)
+    text = serialize_spec(unresolved_spec, task.plan.spec_path, problems)
     eval_budget.cost += _SPEC_COST + len(text)
     return replace(plan, spec=unresolved_spec, is_unresolved=True, spec_json=text, items=chunks)
 
@@ -442,7 +423,7 @@ def _validate_rendered_spec(
     task: ParsedTask, context: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
 ) -> None:
     """Add the problems that the task's spec would have if it were rendered with `context`."""
-    plan, path = task.plan, task.spec_path
+    plan, path = task.plan, task.plan.spec_path
     is_deferred = task.references.is_deferred
     found: list[ValidationProblem] = []
     spec = render_spec(plan.kind, plan.spec, context, path, found, eval_budget=eval_budget, keep_deferred=is_deferred)

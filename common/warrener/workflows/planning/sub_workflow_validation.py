@@ -9,6 +9,7 @@ from typing import Any
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.planning.graph import find_cycle, format_cycle
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener.workflows.spec.params import ParamSpec
@@ -83,13 +84,7 @@ def sort_sub_workflows(
 
 def build_sub_definition(name: str, bodies: Mapping[str, Any], call_graph: CallGraph) -> dict[str, Json]:
     """Return a standalone definition of a sub-workflow, including the sub-workflows that it runs in turn."""
-    reached: dict[str, Json] = {}
-    pending = list(call_graph[name])
-    while pending:
-        callee = pending.pop()
-        if callee in bodies and callee not in reached:
-            reached[callee] = bodies[callee]
-            pending.extend(call_graph.get(callee, ()))
+    reached = find_downstream(call_graph[name], lambda callee: call_graph.get(callee, ()))
     inner = {other: body for other, body in bodies.items() if other in reached}
     return {"workflow": name, **bodies[name]} | ({"workflows": inner} if inner else {})
 

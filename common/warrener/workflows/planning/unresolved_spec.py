@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from pydantic import ValidationError
@@ -100,6 +101,15 @@ def get_approval_fields(spec: str) -> dict[str, Json]:
     return fields
 
 
+@contextmanager
+def _evaluate_field(task: str, field: str, eval_budget: TemplateCostBudget) -> Iterator[TemplateOutputBudget]:
+    """Provide the budget for the expressions in a task's field, and convert their errors to `TaskFailedError`."""
+    try:
+        yield TemplateOutputBudget(eval_budget)
+    except TemplateError as problem:
+        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{task}', {field}: {problem}") from problem
+
+
 def evaluate_when(
     unresolved_spec: Mapping[str, Json],
     results: TaskResults,
@@ -119,12 +129,8 @@ def evaluate_when(
         "repeat" in unresolved_spec and unresolved_spec["item"]["iteration"] > 1
     ):  # The condition is evaluated only before the first iteration.
         return True
-    try:
-        return evaluate_condition(
-            when, build_context(unresolved_spec, results, item), TemplateOutputBudget(eval_budget=eval_budget)
-        )
-    except TemplateError as problem:
-        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}', when: {problem}") from problem
+    with _evaluate_field(unresolved_spec["task"], "when", eval_budget) as budget:
+        return evaluate_condition(when, build_context(unresolved_spec, results, item), budget)
 
 
 def evaluate_until(
@@ -138,16 +144,8 @@ def evaluate_until(
     until = unresolved_spec["repeat"]["until"]
     if until is None:
         return False
-    try:
-        return evaluate_condition(
-            until,
-            {**build_context(unresolved_spec, results), "output": output},
-            TemplateOutputBudget(eval_budget=eval_budget),
-        )
-    except TemplateError as problem:
-        raise TaskFailedError(
-            FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}', repeat.until: {problem}"
-        ) from problem
+    with _evaluate_field(unresolved_spec["task"], "repeat.until", eval_budget) as budget:
+        return evaluate_condition(until, {**build_context(unresolved_spec, results), "output": output}, budget)
 
 
 def list_switch_cases(unresolved_spec: Mapping[str, Json]) -> list[str]:
@@ -164,14 +162,9 @@ def evaluate_switch(
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if no case matches or an expression cannot be evaluated.
     """
-    switch, context, budget = (
-        unresolved_spec["template"],
-        build_context(unresolved_spec, results),
-        TemplateOutputBudget(eval_budget=eval_budget),
-    )
+    switch, context = unresolved_spec["template"], build_context(unresolved_spec, results)
     cases, default, on = switch["cases"], switch.get("default"), switch.get("on")
-    field_name = "on" if on is not None else "cases"
-    try:
+    with _evaluate_field(unresolved_spec["task"], "cases" if on is None else "on", eval_budget) as budget:
         if on is None:
             found = next((name for text, name in cases.items() if evaluate_condition(text, context, budget)), default)
             value = "no case matches"
@@ -179,10 +172,6 @@ def evaluate_switch(
             value = to_text(compile_expression(on).render(context, budget), budget)
             found = cases.get(value, default)
             value = f"there is no case for {describe_value(value)}"
-    except TemplateError as problem:
-        raise TaskFailedError(
-            FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}', {field_name}: {problem}"
-        ) from problem
     if found is None:
         raise TaskFailedError(
             FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}': {value}, and the switch has no default"

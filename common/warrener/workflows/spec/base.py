@@ -6,7 +6,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Annotated, Any, NamedTuple, TypeVar
 
-from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError
+from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError, ValidationInfo
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, convert_validation_error
@@ -98,6 +98,12 @@ def validate_name(name: str, rule: NameSyntaxRule, path: JsonPath, problems: lis
     """Add a problem if a name does not match its rule."""
     if not rule.pattern.fullmatch(name):
         problems.append(ValidationProblem(path, f"{name[:80]!r} is not a valid name: {rule.description}"))
+
+
+def is_unrendered(info: ValidationInfo, *values: str | None) -> bool:
+    """Return whether one of the values has a template that is still to be rendered, and cannot be checked yet."""
+    unrendered = bool(info.context and info.context.get("unrendered"))
+    return unrendered and any(value is not None and TEMPLATE_OPEN in value for value in values)
 
 
 class SpecModel(BaseModel):

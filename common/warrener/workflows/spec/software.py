@@ -26,8 +26,7 @@ from warrener.core.validation_messages import describe_value
 from warrener.plugins import PluginError
 from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentRequest
 from warrener.targets.shell_setup import validate_module_name
-from warrener.workflows.spec.base import SpecModel, allow_templates
-from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.spec.base import SpecModel, allow_templates, is_unrendered
 
 ENVIRONMENT_FIELDS: Final = ("container", "conda", "pip", "packages")
 """The fields that describe an environment which has to be built."""
@@ -53,10 +52,6 @@ def is_pylock(text: str) -> bool:
     return re.search(r"^lock-version *= *[\"']", text, re.MULTILINE) is not None
 
 
-def _is_unrendered(value: str, info: ValidationInfo) -> bool:
-    return bool(info.context and info.context.get("unrendered")) and TEMPLATE_OPEN in value
-
-
 def _reject_password(text: str) -> str:
     if _PASSWORD_PATTERN.search(text):
         raise ValueError(
@@ -68,7 +63,7 @@ def _reject_password(text: str) -> str:
 
 def _validate_requirement(manager: str, value: str, info: ValidationInfo) -> str:
     try:
-        if not _is_unrendered(_reject_password(value), info):
+        if not is_unrendered(info, _reject_password(value)):
             ENVIRONMENT_BUILDERS.load(manager).validate_requirement(value.strip())
     except PluginError as error:
         raise ValueError(str(error)) from error
@@ -82,12 +77,12 @@ def _expand_modules(value: Any) -> Any:
 
 
 def _validate_module(value: str, info: ValidationInfo) -> str:
-    return value if _is_unrendered(value, info) else validate_module_name(value)
+    return value if is_unrendered(info, value) else validate_module_name(value)
 
 
 def _validate_python_version(value: str, info: ValidationInfo) -> str:
     found = re.fullmatch(r"3(?:\.([0-9]{1,3})(?:\.[0-9]{1,3})?)?", value)
-    if not _is_unrendered(value, info) and (not found or (found[1] and int(found[1]) not in _PYTHON_MINOR_VERSIONS)):
+    if not is_unrendered(info, value) and (not found or (found[1] and int(found[1]) not in _PYTHON_MINOR_VERSIONS)):
         raise ValueError(f"{value[:40]!r} is not a Python version such as '3.11'")
     return value
 

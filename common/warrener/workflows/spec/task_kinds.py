@@ -51,7 +51,7 @@ from warrener.files.transfers.base import (
 from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
-from warrener.workflows.spec.base import SpecModel, allow_templates
+from warrener.workflows.spec.base import SpecModel, allow_templates, is_unrendered
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 
@@ -269,7 +269,7 @@ def _reject_nul(value: str) -> str:
 
 def validate_relative_path(value: str, info: ValidationInfo) -> str:
     """Check that a relative path stays inside its base directory, and return it normalized."""
-    return value if _is_unrendered(info, value) else _check_relative_path(value)
+    return value if is_unrendered(info, value) else _check_relative_path(value)
 
 
 def _check_relative_path(value: str) -> str:
@@ -291,7 +291,7 @@ def _check_relative_path(value: str) -> str:
 def _validate_declared_path(value: str, info: ValidationInfo) -> str:
     """Check a job's input or output, and return it normalized. Only an input may be absolute or start with `../`."""
     is_input = bool(info.context and info.context.get("is_input"))
-    return value if _is_unrendered(info, value) else check_declared_path(value, is_input=is_input)
+    return value if is_unrendered(info, value) else check_declared_path(value, is_input=is_input)
 
 
 @lru_cache(maxsize=256)  # Rendering checks each path, and validating the result checks it again.
@@ -306,11 +306,6 @@ def check_declared_path(value: str, *, is_input: bool) -> str:
     if not rest or ".." in rest.split("/") or "\0" in rest:
         raise ValueError(f"{value[:80]!r} must name a file or directory, with '..' only at its start")
     return name
-
-
-def _is_unrendered(info: ValidationInfo, *values: str | None) -> bool:
-    unrendered = bool(info.context and info.context.get("unrendered"))
-    return unrendered and any(value is not None and TEMPLATE_OPEN in value for value in values)
 
 
 ProcessText = Annotated[
@@ -334,7 +329,6 @@ def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
 
 
 _PathGroup = Annotated[tuple[str, ...], PlainValidator(_validate_path_group)]
-_PATH_GROUP_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(_PathGroup, config={"defer_build": True})
 _NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(
     dict[str, _PathGroup], config={"defer_build": True}
 )
@@ -346,10 +340,10 @@ def _validate_declared_files(value: Any, info: ValidationInfo) -> tuple[str, ...
     if isinstance(value, dict):
         groups = _NAMED_PATHS_ADAPTER.validate_python(value, context=context)
         paths = tuple(path for group in groups.values() for path in group)
-    elif isinstance(value, (str, list, tuple)):
-        paths = (_PATH_GROUP_ADAPTER if isinstance(value, str) else _PATHS_ADAPTER).validate_python(
-            value, context=context
-        )
+    elif isinstance(value, str):
+        paths = (_PATH_ADAPTER.validate_python(value, context=context),)
+    elif isinstance(value, (list, tuple)):
+        paths = _PATHS_ADAPTER.validate_python(value, context=context)
     else:
         message = f"expected a path, a list of paths, or a mapping of names to paths, got {describe_value(value)}"
         raise ValueError(message)  # noqa: TRY004 - pydantic reports only ValueError
@@ -407,9 +401,9 @@ class StageItemSpec(TaskKindSpec):
 
     @model_validator(mode="after")
     def _validate_locations(self, info: ValidationInfo) -> Self:
-        if not _is_unrendered(info, self.sha256) and self.sha256 and not re.fullmatch("[0-9a-f]{64}", self.sha256):
+        if not is_unrendered(info, self.sha256) and self.sha256 and not re.fullmatch("[0-9a-f]{64}", self.sha256):
             raise ValueError("sha256 must be 64 characters of 0-9 and a-f, as printed by sha256sum")
-        if _is_unrendered(info, self.source, self.to):
+        if is_unrendered(info, self.source, self.to):
             for location, is_source in ((self.source, True), (self.to, False)):
                 if has_scheme(location):  # The scheme comes before the first template, so it is already known.
                     _validate_url(location, is_source=is_source, is_complete=TEMPLATE_OPEN not in location)
@@ -476,7 +470,7 @@ def _validate_published_path(value: str, info: ValidationInfo) -> str:
 
 def _validate_destination(value: str, info: ValidationInfo) -> str:
     if is_url(value):
-        validate_object_url(f"{value.partition(':')[0]}://bucket" if _is_unrendered(info, value) else value)
+        validate_object_url(f"{value.partition(':')[0]}://bucket" if is_unrendered(info, value) else value)
     elif has_scheme(value) or not value.isprintable():
         raise ValueError(f"expected the path of a directory, got {value[:80]!r}; use a stage task to deliver to a URL")
     return value
@@ -538,11 +532,6 @@ class StageTaskSpec(WorkflowDirectorySpec):
     """Whether a user has asked for the files of `publish`, so that each of them must exist."""
     logical_time: SkipJsonSchema[str | None] = None
     """The logical time of a run that publishes."""
-
-    @model_validator(mode="before")
-    @classmethod
-    def _accept_list(cls, value: Any) -> Any:
-        return {"items": value} if isinstance(value, (list, tuple)) else value
 
     @model_validator(mode="after")
     def _require_work(self) -> Self:

@@ -393,11 +393,14 @@ def render_value(
     With `keep_deferred`, templates that refer to task results or to the run's outcome are left unrendered.
     """
     if isinstance(value, str):
-        return (
-            _render_text(value, context, budget, path, problems, keep_deferred=keep_deferred)
-            if TEMPLATE_OPEN in value
-            else value
-        )
+        if TEMPLATE_OPEN in value and len(problems) <= MAX_PROBLEMS:
+            try:
+                template = compile_template(value)
+                if not (keep_deferred and template.references.is_deferred):
+                    return template.render(context, budget)
+            except TemplateError as problem:
+                problems.append(ValidationProblem(path, str(problem)))
+        return value
     if isinstance(value, Mapping):
         return {
             key: render_value(item, context, budget, (*path, key), problems, keep_deferred=keep_deferred)
@@ -409,27 +412,6 @@ def render_value(
             for n, item in enumerate(value)
         ]
     return value
-
-
-def _render_text(
-    text: str,
-    context: Mapping[str, Json],
-    budget: TemplateOutputBudget,
-    path: JsonPath,
-    problems: list[ValidationProblem],
-    *,
-    keep_deferred: bool,
-) -> Json:
-    if len(problems) > MAX_PROBLEMS:
-        return text
-    try:
-        template = compile_template(text)
-        if keep_deferred and template.references.is_deferred:
-            return text
-        return template.render(context, budget)
-    except TemplateError as problem:
-        problems.append(ValidationProblem(path, str(problem)))
-        return text
 
 
 MAX_INLINE_PARSE_S = 0.3

@@ -248,7 +248,6 @@ def _validate_number(value: Any) -> int | float:
 
 NODE_EVALUATORS: dict[type[nodes.Node], Callable[[Any, Mapping[str, Json], TemplateOutputBudget], Json]] = {
     nodes.Const: lambda node, _context, _budget: validate_constant(node.value),
-    nodes.TemplateData: lambda node, _context, _budget: node.data,
     nodes.Name: _evaluate_name,
     nodes.Getattr: _evaluate_lookup,
     nodes.Getitem: _evaluate_lookup,
