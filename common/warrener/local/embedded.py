@@ -75,7 +75,6 @@ def connect(
     target: str | None = None,
     batch_options: str | None = None,
     pilots: PilotsFlag = None,
-    keep_running: bool = False,
     read_only: bool = False,
 ) -> Iterator[Connection]:
     """Connect to a server, and start an embedded one if necessary.
@@ -93,7 +92,6 @@ def connect(
         target: Where jobs run, instead of the setting `target`. On a shared server, it is the name of a target.
         batch_options: Options for the batch system, which are added to the setting `batch_options`.
         pilots: The number or the keys of pilot jobs, which replace those keys of the setting `pilots`.
-        keep_running: Whether an embedded server keeps running afterwards, until its runs have finished.
         read_only: Whether the client only reads. It then neither resumes runs nor starts scheduled ones.
 
     Raises:
@@ -129,8 +127,6 @@ def connect(
                 raise InvalidSettingsError("--batch-options needs --target, even if `warrener up` has a target")
             if pilots is not None and name is None:
                 raise InvalidSettingsError("--pilots needs --target, even if `warrener up` has a target")
-            if keep_running:
-                session.keep_running()
             description = describe_target(settings.target, settings.batch_options, settings.pilots)
             yield Connection(
                 client,

@@ -40,7 +40,7 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
         is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
         loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote)
         show = ProgressPrinter()
-        with run_to_end(loaded, on_progress=show, link_stream=sys.stderr, check=False, **options) as finished:
+        with run_to_end(loaded, on_progress=show, link_stream=sys.stderr, **options) as finished:
             # The link stops working with an embedded server. Outside a terminal, it came with this command already.
             if finished.ui_hint and is_private_terminal(sys.stderr):
                 show(RunProgress(notices=[finished.ui_hint]))

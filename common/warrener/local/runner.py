@@ -27,7 +27,7 @@ from warrener.core.ids import RunId
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import TaskState
-from warrener.local.embedded import Connection, PilotsFlag, connect
+from warrener.local.embedded import Connection, connect
 from warrener.local.published_files import download_results
 from warrener.local.resuming import RunStarter, StartedRun, is_interrupted
 from warrener.local.run_progress import ProgressCallback, RunFollower
@@ -69,14 +69,9 @@ def run_to_end(
     *,
     jobs: int | None = None,
     force: bool = False,
-    profile: str | None = None,
-    target: str | None = None,
-    batch_options: str | None = None,
-    pilots: PilotsFlag = None,
     on_progress: ProgressCallback | None = None,
     show_output: bool = True,
     link_stream: TextIO | None = None,
-    check: bool = True,
     **options: Any,
 ) -> Iterator[FinishedRun]:
     """Run a workflow until it has ended, on the configured, running or embedded server.
@@ -88,16 +83,12 @@ def run_to_end(
         workflow: The workflow with its code and parameters.
         jobs: The maximum number of tasks that run at once. By default, only the workers' slots limit it.
         force: Whether to start a new run in any case, and to run the tasks whose results are cached.
-        profile: The name of a profile in `warrener.toml`.
-        target: Where jobs run, such as `slurm+ssh://hpc`. The default is the setting `target`.
-        batch_options: Options for every submission to the batch system, such as `--partition=long`.
-        pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
         on_progress: Receives updates while the run is active. `ProgressPrinter()` prints them to standard error.
         show_output: Whether the updates include what the tasks print.
         link_stream: The stream to which `on_progress` prints, if the updates are to link to the run's page. Only a
             terminal gets a login code.
-        check: Whether to raise an error if the run does not succeed.
-        **options: Further arguments for `Client.submit`, such as `priority` and `tags`. They apply only to a new run.
+        **options: `profile`, `target`, `batch_options` and `pilots` for `connect`, and further arguments for
+            `Client.submit`, such as `priority` and `tags`. The latter apply only to a new run.
 
     Yields:
         The finished run. An embedded server stays up until the context ends, so that results can be fetched.
@@ -105,14 +96,10 @@ def run_to_end(
     Raises:
         InvalidWorkflowError: If the parameters are invalid, or the server rejects the workflow.
         UnavailableError: If the server cannot be reached at first. Later outages are waited out.
-        TaskFailedError: With `check`, if the run failed or was cancelled. It shows the end of the failed task's log.
         KeyboardInterrupt: After one of the signals, once the tasks have stopped.
     """
-    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
-    check_run(workflow, **options)
-    with connect(
-        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, slots=jobs
-    ) as connection:
+    workflow, connect_options = _prepare(workflow, options)
+    with connect(workflow.directory, **connect_options, slots=jobs) as connection:
         follower = _create_follower(connection, on_progress, show_output=show_output)
         with _create_starter(connection, follower, workflow, options) as starter, _interrupt_on_signals():
             start = partial(starter.start, jobs=jobs, force=force)
@@ -141,8 +128,6 @@ def run_to_end(
             )
         if connection.suggests_pilots and summary.counts["ran"] >= MIN_SHORT_JOBS:
             _suggest_pilots(follower, run.id, is_python=workflow.function is not None)
-        if check and not summary.has_succeeded:
-            raise summary.build_error()
         yield FinishedRun(connection, summary)
 
 
@@ -151,20 +136,13 @@ def start_detached(
     *,
     jobs: int | None = None,
     force: bool = False,
-    profile: str | None = None,
-    target: str | None = None,
-    batch_options: str | None = None,
-    pilots: PilotsFlag = None,
     on_progress: ProgressCallback | None = None,
     link_stream: TextIO | None = None,
     **options: Any,
 ) -> StartedRun:
     """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
-    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
-    check_run(workflow, **options)
-    with connect(
-        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, slots=jobs
-    ) as connection:
+    workflow, connect_options = _prepare(workflow, options)
+    with connect(workflow.directory, **connect_options, slots=jobs) as connection:
         follower = _create_follower(connection, on_progress)
         with _create_starter(connection, follower, workflow, options) as starter:
             run = starter.start(jobs=jobs, force=force, detach=True)
@@ -174,21 +152,10 @@ def start_detached(
         return run
 
 
-def preview_run(
-    workflow: LoadedWorkflow,
-    *,
-    profile: str | None = None,
-    target: str | None = None,
-    batch_options: str | None = None,
-    pilots: PilotsFlag = None,
-    **options: Any,
-) -> DryRunView:
-    """Return which tasks a new run would execute, and why. The `options` are those of `Client.dry_run`."""
-    workflow = add_overrides(workflow, load_configuration(workflow.directory, profile))
-    check_run(workflow, **options)
-    with connect(
-        workflow.directory, profile=profile, target=target, batch_options=batch_options, pilots=pilots, read_only=True
-    ) as connection:
+def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
+    """Return which tasks a new run would execute, and why. The `options` are for `connect` and `Client.dry_run`."""
+    workflow, connect_options = _prepare(workflow, options)
+    with connect(workflow.directory, **connect_options, read_only=True) as connection:
         definition = connection.client.upload_workflow(workflow, project=options.get("project"))
         options.setdefault("check_inputs", connection.check_inputs)
         predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)
@@ -202,9 +169,13 @@ def preview_run(
         return preview_calls(workflow, lambda calls: predict(calls=calls), lambda: get_state().value)
 
 
-def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:
-    """Raise `InvalidWorkflowError` if a workflow cannot be planned with its parameters. This needs no server."""
-    workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", logical_time))
+def _prepare(workflow: LoadedWorkflow, options: dict[str, Any]) -> tuple[LoadedWorkflow, dict[str, Any]]:
+    """Return the checked workflow with its overrides, and the arguments for `connect`, which leave `options`."""
+    connect_options = {name: options.pop(name, None) for name in ("profile", "target", "batch_options", "pilots")}
+    workflow = add_overrides(workflow, load_configuration(workflow.directory, connect_options["profile"]))
+    # Invalid parameters are reported before a server starts.
+    workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", options.get("logical_time")))
+    return workflow, connect_options
 
 
 def _suggest_pilots(follower: RunFollower, run: str, *, is_python: bool) -> None:

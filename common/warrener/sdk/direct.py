@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextvars import copy_context
 from typing import Any, TypeVar
 
@@ -30,10 +30,10 @@ class _FinishedFuture(Future[Any]):
 
 
 class DirectRunner:
-    """A `Runner` without retries, caching, environments or durability. `state` is that of the workflow."""
+    """A `Runner` without retries, caching, environments or durability. The workflow starts without a state."""
 
-    def __init__(self, state: Mapping[str, Any] | None = None) -> None:
-        self._state, self._futures = dict(state or {}), list[_FinishedFuture]()
+    def __init__(self) -> None:
+        self._state, self._futures = dict[str, Any](), list[_FinishedFuture]()
 
     def call(self, request: Request) -> Any:
         options = replace_futures(request.options, _get_result)

@@ -22,7 +22,6 @@ from tests.support.waiting import wait_until_sync
 from warrener.client.state_directory import read_record
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
-from warrener.core.errors import TaskFailedError
 from warrener.local.resuming import RunStarter, StartedRun
 from warrener.local.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
 from warrener.local.run_summary import summarize_run
@@ -259,6 +258,7 @@ def test_success_of_killed_command_is_reported_once(client: Client, project: Pro
     client.get_run(killed.run.id).wait()
     with run_to_end(project.load()) as reported, run_to_end(project.load()) as fresh:
         assert reported.id == killed.run.id != fresh.id
+        assert reported.summary.run.state == fresh.summary.run.state == "succeeded"
 
 
 def test_run_is_not_continued_if_its_published_results_are_gone(client: Client, project: Project, server: Path) -> None:
@@ -286,9 +286,8 @@ tasks:
   outer: {workflow: inner}
   later: {needs: [outer], shell: "true"}
 """)
-    with pytest.raises(TaskFailedError) as raised, run_to_end(workflow):
-        pass
-    headline, cause, *tail, script, command, debug = str(raised.value).splitlines()
+    with run_to_end(workflow) as finished:
+        headline, cause, *tail, script, command, debug = str(finished.summary.build_error()).splitlines()
     assert headline.endswith("1 ran, 0 cached, 2 failed, 1 not started.")
     assert cause == "Task outer/each[bad] failed: the command ended with exit code 1"
     assert tail == [f"  | {line}" for line in (*range(32, 51), "the reason")]

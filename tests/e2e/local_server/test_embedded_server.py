@@ -299,7 +299,8 @@ def test_idle_server_exits(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
 
 @pytest.mark.slow
 def test_deleting_the_state_directory_ends_a_busy_server_and_its_jobs(project: Path) -> None:
-    with connect(project, keep_running=True) as connection:
+    with connect(project) as connection:
+        connection.keep_running()
         connection.client.submit("blocking.yaml")
         processes = [get_server_pid(project), *wait_until_sync(lambda: list_job_pids(project), timeout_s=90)]
     shutil.rmtree(project / ".warrener", ignore_errors=True)

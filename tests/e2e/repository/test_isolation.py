@@ -24,7 +24,8 @@ from tests.support.isolation import isolate_process
 isolate_process()
 from warrener.local.embedded import connect
 os.environ["WARRENER_STATE"] = sys.argv[1]
-with connect(None, keep_running=True) as connection:
+with connect(None) as connection:
+    connection.keep_running()
     connection.client.submit({"workflow": "w", "tasks": {"a": {"argv": ["sleep", "600"]}}})
     print(json.dumps([os.environ["HOME"], connection.is_embedded]), flush=True)
     os.kill(os.getpid(), 9)

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem
-from warrener.scheduling.critical_paths import find_downstream
+from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.workflows.planning.file_dependencies import TaskFileDependencies, is_task_result
 from warrener.workflows.planning.graph import TaskEdges
 from warrener.workflows.spec.declared_paths import list_declared_paths
@@ -24,10 +24,7 @@ def find_temporary_problems(tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges
     producers = {n: task for n, task in enumerate(tasks) if _has_temporary(task)}
     if not producers:
         return
-    successors: list[list[int]] = [[] for _ in tasks]
-    for n, needs in enumerate(edges):
-        for need in needs:
-            successors[need].append(n)
+    successors = build_successor_lists([[*needs] for needs in edges])
     writers: dict[str, list[int]] = {}
     for n, task in enumerate(tasks):
         for path in list_declared_paths(task, "outputs"):

@@ -233,7 +233,7 @@ def _run_to_end(
     options = options | {"show_output": is_verbose, "link_stream": sys.stdout if is_verbose else None}
     with (
         display_progress("Ctrl-C stops the run; the same command resumes it", as_json=as_json, quiet=quiet) as show,
-        run_to_end(workflow, on_progress=show, check=False, **options) as done,
+        run_to_end(workflow, on_progress=show, **options) as done,
     ):
         summary, hint = _handle_partial_results(done, publish=publish_partial)
         return print_summary(
