@@ -378,7 +378,7 @@ def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: 
             yield name, "allowed only for a job or a call, and not together with repeat, generates_tasks or abort_on"
     if "produces" in data and kind in (TaskKind.SWITCH, TaskKind.APPROVE):
         yield "produces", "a switch or approval task cannot produce data"
-    if "cache" in data and (variable := find_attempt_variable(fields.get(kind))):
+    if "cache" in data and (variable := find_attempt_variable({**fields, "description": ""})):
         reason = f"the task uses {variable}, which is not part of the cache key"
         yield "cache", f"{reason}, so another run could get a wrong result"
 

@@ -297,6 +297,7 @@ def test_all_problems_are_reported_together():
         ({**JOB, "approve": "2h"}, "tasks.t.approve: expected true, or a mapping such as {timeout: 2h}, got the text"),
         ({**JOB, "approve": {"timeuot": 1}}, "tasks.t.approve.timeuot: unknown field 'timeuot'; did you mean"),
         ({**JOB, "needs": [{"task": "u" * 1000, "each": True}]}, "tasks.t.needs[0]: there is no task 'uuu"),
+        ({"shell": "echo $WARRENER_RUN", "cache": True}, "tasks.t.cache: the task uses WARRENER_RUN, which is not"),
         ({**JOB, "gang": 4}, "tasks.t.gang: unknown field 'gang'"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
         ({**JOB, "call": {"function": "a.b"}}, "workflow, wait, driver, external; this one has argv and call"),
