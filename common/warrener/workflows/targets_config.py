@@ -28,7 +28,6 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -373,7 +372,9 @@ def diff_configs(before: Json, after: Json) -> list[str]:
 
 def _format_difference(old: str, new: str) -> str:
     """Format an old and a new value. Long values are shown from shortly before their first difference."""
-    common_length = len(os.path.commonprefix([old, new]))
+    common_length = next(
+        (n for n, pair in enumerate(zip(old, new, strict=False)) if pair[0] != pair[1]), min(len(old), len(new))
+    )
     start = max(0, common_length - _DIFF_CONTEXT_CHARS)
     return " → ".join("…" * bool(start) + format_name(text[start:]) for text in (old, new))
 
