@@ -2,7 +2,7 @@
 
 Such a pool *confines* its tasks: no code of a submitter runs on the host. The parser uses this list to route tasks, the
 gateway to reject submissions, and the worker to check each rendered dispatch. Only the last of these is a security
-boundary. A new task kind or field is rejected until it is added here. Decision record 124 explains the design.
+boundary. A new task kind or field is rejected until it is added here. See docs/decisions/worker-pools.md.
 """
 
 from __future__ import annotations
