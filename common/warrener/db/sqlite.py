@@ -163,10 +163,9 @@ class SqliteDriver:
     async def close(self) -> None:
         loop = asyncio.get_running_loop()
         try:
-            await asyncio.gather(
-                loop.run_in_executor(self._reader, self._disconnect, "read"),
-                loop.run_in_executor(self._writer, self._disconnect, "transact"),
-            )
+            # Only the last connection merges the write-ahead log. Two that close at once each leave that to the other.
+            await loop.run_in_executor(self._reader, self._disconnect, "read")
+            await loop.run_in_executor(self._writer, self._disconnect, "transact")
         finally:
             self._reader.shutdown(wait=False)
             self._writer = self._reader  # Reject further work, and release the shared writer thread.
