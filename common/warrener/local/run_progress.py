@@ -315,6 +315,8 @@ class _OutputReader:
         self._finished: set[tuple[str, str]] = set()
         """The maps and child runs that have nothing more to read, as pairs of a run ID and a map's name or ""."""
         self._shown_calls = defaultdict[str, set[str]](set)
+        self._hidden_notices: dict[tuple[str, str], str] = {}
+        """What to say once a large map or a much-called function has printed something, by run ID and name."""
         self._line_count = 0
         self._lines: list[OutputLine] = []
         self._notices: list[str] = []
@@ -334,6 +336,9 @@ class _OutputReader:
                 self._read_attempt(attempt)
                 if not run.is_finished or attempt.offsets == before:
                     break
+            for name in (attempt.task.partition("[")[0], get_function_name(attempt.task)) if attempt.line_count else ():
+                if notice := self._hidden_notices.get((attempt.run, name)):
+                    self._report(notice)
 
     def _find_attempts(self, run: RunDetailView, prefix: str) -> None:
         with_logs = {*run.tasks_with_logs}
@@ -354,26 +359,20 @@ class _OutputReader:
                 if is_complete and all(item.state in FINAL_TASK_STATES for item in items):
                     self._finished.add((run.id, task.name))
             if task.items is not None and task.items.size > MAX_OUTPUT_ITEMS:
-                self._report_hidden_items(run.id, task, prefix)
+                self._hidden_notices[run.id, task.name] = (
+                    f"Only the output of the first {MAX_OUTPUT_ITEMS} items of {prefix}{task.name} is shown. "
+                    f"For another item: {format_logs_command(run.id, f'{task.name}[ITEM]')}"
+                )
 
     def _add_call(self, run: str, task: TaskView, prefix: str) -> None:
         function = prefix + get_function_name(task.name)
         if task.name in (shown := self._shown_calls[function]) or len(shown) < MAX_OUTPUT_ITEMS:
             shown.add(task.name)
             self._add_task(run, task, prefix)
-        elif any(entry.line_count and entry.task in shown for entry in self._attempts.values()):
-            self._report(
+        else:
+            self._hidden_notices[run, get_function_name(task.name)] = (
                 f"Only the output of {MAX_OUTPUT_ITEMS} calls of {function} is shown. "
                 f"For another call: warrener logs {run} TASK"
-            )
-
-    def _report_hidden_items(self, run: str, task: TaskView, prefix: str) -> None:
-        if any(
-            entry.line_count and entry.label.startswith(f"{prefix}{task.name}[") for entry in self._attempts.values()
-        ):
-            self._report(
-                f"Only the output of the first {MAX_OUTPUT_ITEMS} items of {prefix}{task.name} is shown. "
-                f"For another item: {format_logs_command(run, f'{task.name}[ITEM]')}"
             )
 
     def _add_task(self, run: str, task: TaskView, prefix: str) -> None:
