@@ -213,8 +213,8 @@ def _build_icon_url(name: str) -> str:
     return f"{'' if _has_inline_icons.get() else _build_static_url('icons.svg')}#icon-{name}"
 
 
-def _build_run_url(run: str, /, **query: Any) -> str:
-    return build_url(build_run_path(run), **query)
+def _build_run_url(run: str, suffix: str = "", /, **query: Any) -> str:
+    return build_url(build_run_path(run) + suffix, **query)
 
 
 def _build_task_url(run: str, task: str, /, **query: Any) -> str:
