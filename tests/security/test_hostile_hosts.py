@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +17,7 @@ from warrener.files.manifest import Entry
 from warrener.files.workspace import WorkspacePlan, open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import JobHandle, JobStatusUnknown
+from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.store import SshContentStore, SshJobHost, StoreConnection
 from warrener_plugins.hpc.remote.store_server import CHUNK_BYTES
 from warrener_plugins.hpc.remote.target import RemoteTarget
@@ -79,11 +79,12 @@ async def test_forged_content_is_not_stored(tmp_path: Path, item: Any) -> None:
     assert [path for path in local.root.rglob("*") if path.is_file()] == []
 
 
-async def test_endless_job_listing_is_rejected() -> None:
-    numbers = itertools.count()
-    found = target(list_jobs=lambda: [[["0123456789abcdef", next(numbers), 1], "x" * 1_000_000]])
-    with pytest.raises(OSError, match="more jobs"):
-        await found.list_jobs()
+def test_endless_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(codec, "MAX_MESSAGE_BYTES", 1_500)
+    frame, parts = {"id": 1, "part": bytes(1_000), "is_last": False}, {}
+    assert codec.assemble_message(frame, parts) is None
+    with pytest.raises(ValueError, match="too long"):
+        codec.assemble_message(frame, parts)
 
 
 @pytest.mark.parametrize("text", [None, 7, [], [["JobFinished"]], [["JobFinished", {"exit_code": "x"}]], [[[], {}]]])
