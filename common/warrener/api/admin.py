@@ -113,6 +113,7 @@ class ConfigValueView(ResponseModel):
     name: LongString
     value: LongString
     version: Int64
+    at: UtcDatetime
 
 
 class SettingDefinition(RequestModel):

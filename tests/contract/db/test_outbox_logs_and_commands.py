@@ -133,19 +133,19 @@ async def test_stale_reports_and_dead_letters_round_trip(store: Store) -> None:
 
 async def test_setting_versions_increase_monotonically(store: Store) -> None:
     assert await store.read(lambda tx: tx.configuration.list_all()) == []
-    assert await store.transact(lambda tx: tx.configuration.set("log", "debug")) == 1
-    assert await store.transact(lambda tx: tx.configuration.set("other", "x")) == 2
-    assert await store.transact(lambda tx: tx.configuration.set("log", None)) == 3
+    assert await store.transact(lambda tx: tx.configuration.set("log", "debug", NOW)) == 1
+    assert await store.transact(lambda tx: tx.configuration.set("other", "x", NOW)) == 2
+    assert await store.transact(lambda tx: tx.configuration.set("log", None, NOW + timedelta(seconds=1))) == 3
     assert await store.read(lambda tx: tx.configuration.list_all()) == [
-        SettingRow("log", None, 3),
-        SettingRow("other", "x", 2),
+        SettingRow("log", None, 3, NOW + timedelta(seconds=1)),
+        SettingRow("other", "x", 2, NOW),
     ]
 
 
 @pytest.mark.usefixtures("store")
 async def test_concurrently_configured_settings_get_distinct_versions(store_factory: StoreFactory) -> None:
     def set_on(store: Store, name: str) -> Awaitable[int]:
-        return store.transact(lambda tx: tx.configuration.set(name, "x"))
+        return store.transact(lambda tx: tx.configuration.set(name, "x", NOW))
 
     versions = await asyncio.gather(*(set_on(store_factory(), name) for name in ("log", "other") * 3))
     assert sorted(versions) == [1, 2, 3, 4, 5, 6]

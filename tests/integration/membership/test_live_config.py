@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -136,7 +136,7 @@ async def test_config_version_increases_after_backup_is_restored(tmp_path: Path,
         async with open_store(url) as store:
             reader = LiveConfigReader(store, await store.migrate(shards=1))
             for _ in range(changes):
-                await store.transact(lambda tx: tx.configuration.set("run_dir_retention", "1h"))
+                await store.transact(lambda tx: tx.configuration.set("run_dir_retention", "1h", datetime.now(UTC)))
             return await reader.read()
 
     stored = await read_config_after(changes_before)

@@ -26,7 +26,7 @@ class SettingQueries(BaseQueries):
         """Return all rows, sorted by name. The highest `version` is the version of the whole configuration."""
         return self._fetch_all(SettingRow, select(configuration).order_by(configuration.c.name))
 
-    def set(self, name: str, value: str | None) -> int:
+    def set(self, name: str, value: str | None, at: datetime) -> int:
         """Set a setting, or unset it with `None`, and return the new configuration version.
 
         Raises:
@@ -34,7 +34,7 @@ class SettingQueries(BaseQueries):
         """
         self._lock_installation()
         version: int = self._connection.execute(_newest_version(configuration)).scalar_one() + 1
-        self._upsert(configuration, [asdict(SettingRow(name, value, version))])
+        self._upsert(configuration, [asdict(SettingRow(name, value, version, at))])
         return version
 
 

@@ -21,6 +21,7 @@ class SettingRow:
     name: str
     value: str | None
     version: int
+    at: datetime
 
 
 def get_setting_values(rows: Sequence[SettingRow]) -> dict[str, str]:

@@ -156,9 +156,9 @@ def _print_secrets(found: Sequence[SecretView]) -> None:
 
 
 def _print_settings(found: Sequence[ConfigValueView]) -> None:
-    rows = [(item.name, item.value, str(item.version)) for item in found]
+    rows = [(item.name, item.value, str(item.version), format_age(item.at)) for item in found]
     print_table(
-        ("NAME", "VALUE", "VERSION"),
+        ("NAME", "VALUE", "VERSION", "CHANGED"),
         rows,
         right=("VERSION",),
         empty="No overrides are set. Each service uses its own settings.",

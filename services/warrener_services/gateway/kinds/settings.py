@@ -57,7 +57,7 @@ async def prepare_settings(request: KindRequest, file: Mapping[str, Json]) -> Pr
         }
         for name, setting in settings.items():
             if old.get(name) != dict(setting):
-                journal.tx.configuration.set(name, setting.value)
+                journal.tx.configuration.set(name, setting.value, journal.now)
         return [describe_change(f"setting/{name}", old.get(name), dict(setting)) for name, setting in settings.items()]
 
     return PreparedSection(write, lambda _: request.gateway.reload_config())
@@ -67,7 +67,7 @@ async def prepare_settings(request: KindRequest, file: Mapping[str, Json]) -> Pr
 async def delete_setting(request: KindRequest) -> ObjectChange:
     """Remove an override, so that each service uses its local value again."""
     await get_setting(request)
-    await request.gateway.write(lambda tx: tx.configuration.set(request.name, None))
+    await request.gateway.write(lambda tx: tx.configuration.set(request.name, None, request.gateway.clock.now()))
     await request.gateway.reload_config()
     return request.describe_deletion()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
@@ -48,7 +48,7 @@ async def test_retention_uses_database_configuration_before_gossip_delivers_it(
         await store.migrate(shards=4)
         unused = WorkflowDefinitionRow("d", "{}")
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[unused]))))
-        await store.transact(lambda tx: tx.configuration.set(name, value))
+        await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
         await RetentionCleaner(store, SystemClock(), policy).purge({0: 0})
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is is_retained
 
@@ -57,7 +57,7 @@ async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeyp
     steps = [500, 500, 0]
 
     async def step(*_: object) -> int:
-        await store.transact(lambda tx: tx.configuration.set("run_retention", "forever"))
+        await store.transact(lambda tx: tx.configuration.set("run_retention", "forever", datetime.now(UTC)))
         return steps.pop(0)
 
     monkeypatch.setattr(RetentionCleaner, "_purge_batch", step)

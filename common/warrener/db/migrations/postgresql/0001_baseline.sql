@@ -367,6 +367,7 @@ CREATE TABLE configuration (
     name TEXT NOT NULL,
     value TEXT,
     version INTEGER NOT NULL,
+    at BIGINT NOT NULL,
     PRIMARY KEY (name),
     CONSTRAINT configuration_version UNIQUE (version)
 );
