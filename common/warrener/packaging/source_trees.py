@@ -15,6 +15,7 @@ from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 
 from warrener.core.errors import InvalidRequestError
+from warrener.files.manifest import PARAM_FILES_DIR
 from warrener.fs.safe_io import read_bytes
 
 GIT_PREFIX = "git+"
@@ -119,6 +120,7 @@ _ALWAYS_EXCLUDED = (
     ".env",
     ".env.*",
     ".warrener",
+    PARAM_FILES_DIR,
     "__pycache__",
     ".*_cache",
     "submit.key",

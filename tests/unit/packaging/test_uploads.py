@@ -33,6 +33,7 @@ def test_secrets_and_ignored_files_are_excluded(tmp_path: Path) -> None:
     create_files(
         tmp_path, "a", ".env", "v/pyvenv.cfg", "state/keys/dispatch.key", "state/db", "x/b.log", "out/c", "x/secret"
     )
+    create_files(tmp_path, ".uploads/0123/sheet.csv")
     (tmp_path / ".warrenerignore").write_text("*.log\n/out/\n.*ignore\n")
     (tmp_path / ".gitignore").write_text("secret\n")
     (tmp_path / "link").symlink_to("a")
