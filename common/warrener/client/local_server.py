@@ -414,7 +414,8 @@ class LocalServerSession:
         except TimeoutError:
             self._disconnect()
             raise GatewayUnavailableError(
-                f"{self.record.description} on {self.state_dir} does not respond; if it was suspended, resume it"
+                f"{self.record.description} on {self.state_dir} does not respond; if it was suspended, resume it. "
+                "After an update, it may still be migrating a large database; in that case, try again later"
             ) from None
         if message is not None and "gateway" in message:
             self._gateway, self.settings = str(message["gateway"]), message["settings"]
