@@ -43,6 +43,20 @@ def append(name):
 @workflow
 def flow(extra: str = "x"):
 """
+PREVIEWED_TASKS = """
+class Model:
+    def __repr__(self):
+        return f"a model in process {os.getpid()}"
+
+@task
+def make():
+    step.function("make")
+    return Model()
+
+@task(cache=True)
+def use(model):
+    step.function("use")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -108,6 +122,18 @@ def test_rerun_continues_in_a_linked_run(project: Project) -> None:
     assert project.client.rerun_many([failed])[0].problem.startswith(f"run {run.id} already continues")
     with pytest.raises(ConflictError, match="has succeeded"):
         run.rerun()
+
+
+@pytest.mark.slow
+def test_preview_of_an_argument_is_no_part_of_the_cache_key(project: Project) -> None:
+    path = project.write("use(make())")
+    path.write_text(path.read_text() + PREVIEWED_TASKS)
+    previews = set()
+    for calls in ("make use", "make"):
+        run = project.client.get_run(project.terminal.submit(str(path)).split()[0])
+        assert (run.result(60), project.take_log()) == (None, calls)
+        previews.add(project.client.get_task(run.id, "make").output["preview"]["text"])
+    assert len(previews) == 2
 
 
 @pytest.mark.slow
