@@ -16,7 +16,7 @@ async def wait_until(
     condition: Callable[[Any], Any] = bool,
     *,
     ignore: ExceptionTypes = (),
-    timeout_s: float = 30.0,
+    timeout_s: float = 120.0,
     interval_s: float = 0.02,
 ) -> Any:
     """Call `poll` until its result satisfies `condition`, and return that result.

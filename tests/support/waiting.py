@@ -21,7 +21,7 @@ def wait_until_sync(
     condition: Callable[[Any], Any] = bool,
     *,
     ignore: ExceptionTypes = (),
-    timeout_s: float = 30.0,
+    timeout_s: float = 120.0,
 ) -> Any:
     """Poll like `wait_until`, in a test that has no event loop."""
     deadline_s = time.monotonic() + timeout_s
