@@ -120,6 +120,7 @@ ERRNO_MESSAGES = {
         "or the dynamic loader if it is a binary"
     ),
 }
+ABANDONED_STEP_MESSAGE = b"srun: error: Timed out waiting for job step to complete"
 EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than its worker; the command was stopped"
 PILOT_MEMORY_MESSAGE = "its pilot ran out of memory"
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
@@ -423,6 +424,7 @@ class JobRunner:
     """Runs one attempt, from reading its spec to writing its exit report."""
 
     _command_oom_score = b"500"  # The OOM killer should choose the command rather than its runner.
+    _has_abandoned_step = False
     run_in_place: Callable[[dict[bytes, bytes]], None] | None = None
     """Takes the place of executing the main command, in a process of `warrener.sdk.preload`. It never returns."""
 
@@ -582,7 +584,7 @@ class JobRunner:
         """Find out whether the command has exited because the batch system is terminating the job.
 
         Slurm sends SIGCONT to every process, and then SIGTERM. A command that handles SIGTERM may exit with any code,
-        even 0, before the signal reaches the runner.
+        even 0, before the signal reaches the runner. `srun` also exits with 0 if it stops waiting for a killed step.
 
         For a failed command, the worker asks the batch system, which knows nothing about the attempts in a pilot.
         There the runner waits to see whether the whole pilot is being killed, or has run out of memory.
@@ -597,6 +599,8 @@ class JobRunner:
             (pilot or self._get_exit_code() == 0) and self._preemption and self._preemption.is_preempted()
         ):
             self._stop_reason, self._error = "", EXTERNAL_STOP_MESSAGE
+        elif self._has_abandoned_step and self._get_exit_code() == 0:
+            self._status = signal.SIGKILL
 
     def _run_part(self, part: str) -> int:
         """Run the job's `before`, `main` or `after` command until all of its processes exit, and return its exit code.
@@ -604,6 +608,7 @@ class JobRunner:
         The command is not started if the job has been stopped.
         """
         self._status = self._kill_at = None
+        self._has_abandoned_step = False
         self._check_stop(signalled=False)
         self._check_deadlines(time.monotonic())
         self._end_at = self._checkpoint_at = None
@@ -767,6 +772,7 @@ class JobRunner:
         self._recorder.append(stream, chunk)
         if self._is_batch_job:
             self._usage.inspect_batch_output(chunk)
+            self._has_abandoned_step |= ABANDONED_STEP_MESSAGE in chunk and stream == 1
 
     def _drain(self, pipe: int) -> None:
         """Log the output that is left in a pipe after a command has exited, without waiting for the pipe to close."""

@@ -208,7 +208,16 @@ async def test_pilot_that_cannot_start_fails_its_jobs_with_the_reason(cluster, o
     assert len(cluster.list_states()) == job_count  # Slurm also records a request that excluded both nodes.
 
 
-@pytest.mark.parametrize("script", [GROWS, f"trap 'exit 0' TERM; {GROWS} & wait", f"srun bash -c '{GROWS}' || exit 1"])
+@pytest.mark.parametrize(
+    "script",
+    [
+        GROWS,
+        f"trap 'exit 0' TERM; {GROWS} & wait",
+        f"srun bash -c '{GROWS}' || exit 1",
+        # Slurm loses track of the orphan, which keeps the output open. `srun` then stops waiting, and exits with 0.
+        pytest.param(f"srun bash -c '(setsid sleep 50 &); {GROWS}'", id="orphan"),
+    ],
+)
 async def test_ordinary_job_that_polling_kills_for_its_memory_has_the_cause_oom(slurm, tmp_path, script: str) -> None:
     target = make_batch_target(tmp_path / "site", slurm.env, FAST_TIMEOUTS._replace(report_wait_s=3600))
     worker = JobExecutorHarness(tmp_path, target=target)
