@@ -214,7 +214,8 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
     history = HistoryLog(tmp_path / "history.jsonl")
     script = SHELL_PREAMBLE + (
         'if [ "$WARRENER_ATTEMPT" = 1 ]; then echo $$ >"$HISTORY.pid"; sleep 300; fi; '
-        'if kill -0 "$(cat "$HISTORY.pid")"; then exit 9; fi'  # The first attempt must have been killed by now.
+        # The first attempt must have been suspended or killed by now.
+        'if grep "^State:.[^TZ]" "/proc/$(cat "$HISTORY.pid")/status"; then exit 9; fi'
     )
     task = {"shell": script, "env": {"HISTORY": str(history.path)}, "lease": "30s"}
     async with AsyncClient(testbed.settings.listen_url) as client:
@@ -231,6 +232,8 @@ async def test_task_of_dead_worker_is_requeued_within_40_s(testbed: MultiProcess
         fleet.restart(holder)
         await run.wait()
         ended = await client.get_task(run.id, "first")
+        first_attempt = Path("/proc", (tmp_path / "history.jsonl.pid").read_text().strip())
+        await wait_until(lambda: not first_attempt.exists())
     fleet.stop("job_submission@2")
     print(f"requeued after {took_s:.1f} s")  # noqa: T201 - Useful in the test report.
     assert (ended.state, ended.attempt, ended.tries) == ("succeeded", 2, 0), ended.message
