@@ -285,9 +285,12 @@ async def ui_server(tmp_path: Path) -> AsyncIterator[UiServer]:
         yield server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def sample_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SampleServer]:
-    """Provide one process with realistic, hostile and large sample data for all tests, which must not change it."""
+    """Provide one process with realistic, hostile and large sample data, which the tests must not change.
+
+    Its schedules and jobs use a tenth of a core, so it does not stay for the rest of the session.
+    """
     from tests.support.sample_data.server import SampleOptions, SampleServer
 
     server = SampleServer(tmp_path_factory.mktemp("sample"))

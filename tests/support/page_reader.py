@@ -80,6 +80,7 @@ def follow_page(page: Path, scratch: Path) -> Iterator[Outcome]:
     home.mkdir()
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     environment = Terminal.create(home, HOME=str(home), PATH=path, LC_ALL="C.UTF-8").environment
+    del environment["WARRENER_IDLE_TIMEOUT"]  # The reader's server stays between commands.
     for variable in ("WARRENER_STATE", "XDG_STATE_HOME", "XDG_CONFIG_HOME", "LINES", "CI", "SSH_CONNECTION"):
         environment.pop(variable, None)
     directory = home

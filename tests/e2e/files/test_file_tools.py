@@ -35,7 +35,9 @@ TARGETS = ["local", pytest.param("ssh", marks=pytest.mark.ssh)]
 
 @pytest.fixture
 def terminal(request: pytest.FixtureRequest, tmp_path: Path) -> Terminal:
-    terminal = Terminal.create(tmp_path / "project", WARRENER_SECRETS=str(tmp_path / "secrets"))
+    terminal = Terminal.create(
+        tmp_path / "project", WARRENER_SECRETS=str(tmp_path / "secrets"), WARRENER_IDLE_TIMEOUT="1m"
+    )
     del terminal.environment["WARRENER_STATE"]
     write(terminal, {"w.yaml": WORKFLOW, "data/A.txt": "a\n", "data/B.txt": "bad\n", "../secrets/license": "sesame-42"})
     (tmp_path / "secrets/license").chmod(0o600)

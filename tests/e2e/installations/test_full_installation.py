@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.mail_server import CertificateAuthority, run_mail_server
+from tests.support.sampling import case_count
 from tests.support.servers.installation import LocalInstallation
 from tests.support.waiting import wait_until
 from warrener import AsyncClient
 from warrener.core.errors import UnavailableError
 
 ROOT = Path(__file__).parents[3]
-RUNS = 30
+RUNS = case_count(40)
 VICTIM = "job-submission"
 
 
