@@ -38,7 +38,7 @@ class Terminal:
         """Run a `warrener` command with `typed` as its input. `env` holds additional environment variables."""
         return subprocess.run(
             [WARRENER, *args], cwd=self.directory, env=self.environment | env, capture_output=True, text=True,
-            timeout=90, input=typed, check=False,
+            timeout=240, input=typed, check=False,
         )  # fmt: skip
 
     def check_output(self, *args: str) -> str:

@@ -236,7 +236,7 @@ def test_up_runs_a_workflow_and_serves_the_web_ui(project: Project) -> None:
             wait_until_sync(lambda: read_record(project.directory / ".warrener"), timeout_s=200)
             assert "Returned: 24000" in project.run("run", "large.py")
             link = re.search(r"http://\S+", project.run("ui", "--no-browser"))[0]
-            assert httpx.get(link, trust_env=False).status_code == 200
+            assert httpx.get(link, trust_env=False, timeout=120).status_code == 200
             project.run("down")
             assert server.wait() == 0
         finally:

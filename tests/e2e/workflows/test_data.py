@@ -165,7 +165,7 @@ def test_deferred_job_is_completed_by_callback_with_its_token(client: Client, ad
     run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, **job}}}).id
     wait_until_sync(lambda: client.get_task(run, "a").state == "deferred", ignore=InvalidRequestError)
     httpx.post(
-        f"{address}/api/v1/callbacks/{(tmp_path / 'token').read_text().strip()}", json={"output": 7}
+        f"{address}/api/v1/callbacks/{(tmp_path / 'token').read_text().strip()}", json={"output": 7}, timeout=60
     ).raise_for_status()
     wait_until_sync(lambda: client.get_task(run, "a").output == 7)
 

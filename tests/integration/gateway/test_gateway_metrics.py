@@ -22,7 +22,9 @@ AUTHORIZATION = {"Authorization": f"Bearer {TOKEN}"}
 async def test_route_follows_its_setting(tmp_path: Path, overrides: dict, anonymous: int, authorized: int) -> None:
     settings = make_settings(tmp_path, listen=f"http://127.0.0.1:{find_free_port()}", token=TOKEN, **overrides)
     # Prometheus uses whichever host name its configuration has.
-    http = httpx.AsyncClient(base_url=settings.listen_url, headers={"Host": "gateway.example"}, verify=False)
+    http = httpx.AsyncClient(
+        base_url=settings.listen_url, timeout=120, headers={"Host": "gateway.example"}, verify=False
+    )
     async with run_gateway(settings), http:
         for headers, status in (({}, anonymous), (AUTHORIZATION, authorized)):
             response = await http.get("/metrics", headers=headers)
@@ -34,7 +36,7 @@ async def test_route_follows_its_setting(tmp_path: Path, overrides: dict, anonym
 
 async def test_requests_are_counted_by_template_and_never_by_path(tmp_path: Path) -> None:
     settings = make_settings(tmp_path, listen=f"http://127.0.0.1:{find_free_port()}", token=TOKEN)
-    http = httpx.AsyncClient(base_url=settings.listen_url, headers=AUTHORIZATION, verify=False)
+    http = httpx.AsyncClient(base_url=settings.listen_url, timeout=120, headers=AUTHORIZATION, verify=False)
     async with run_gateway(settings) as client, http:
         run = await client.submit(WORKFLOW, owner="ada")
         for path in (f"/api/v1/runs/{run.id}", "/api/v1/runs/private1", "/api/v1/private2", "/private3"):

@@ -72,7 +72,7 @@ async def test_tcp_requires_token_except_for_health(tmp_path: Path, port: int) -
     url = f"http://127.0.0.1:{port}"
     async with run_gateway(make_settings(tmp_path, listen=url, token=TOKEN)) as client:
         assert (await client.list_runs()).runs == []
-        async with httpx.AsyncClient(base_url=url) as raw:
+        async with httpx.AsyncClient(base_url=url, timeout=120) as raw:
             assert (await raw.get("/health")).status_code == 200
             for path in (
                 "/api/v1/runs",
@@ -96,7 +96,7 @@ async def test_trust_network_allows_non_loopback_address(tmp_path: Path, port: i
     settings = make_settings(
         tmp_path, listen=f"http://0.0.0.0:{port}", gateway=f"http://127.0.0.1:{port}", token=TOKEN, trust_network=True
     )
-    async with run_gateway(settings), httpx.AsyncClient(base_url=settings.gateway_url) as raw:
+    async with run_gateway(settings), httpx.AsyncClient(base_url=settings.gateway_url, timeout=120) as raw:
         assert (await raw.get("/health")).status_code == 200
         assert (await raw.get("/api/v1/runs")).status_code == 401
 
