@@ -69,7 +69,7 @@ async def test_inputs_come_from_both_directories_through_symlinks_and_from_outsi
 
 
 async def test_large_input_that_is_also_an_output_is_a_copy(project: Project) -> None:
-    await project.run("printf x >> large.dat", inputs=["large.dat"], outputs=["large.dat"])
+    await project.run("chmod u+w large.dat; printf x >> large.dat", inputs=["large.dat"], outputs=["large.dat"])
     assert (project.path / "large.dat").read_text() == LARGE
     assert project.outputs == {"large.dat": LARGE + "x"}
 
