@@ -94,7 +94,7 @@ def _get_latest_start(item: pytest.Item) -> float:
     timeout = item.get_closest_marker("timeout")
     if any(map(item.get_closest_marker, ("slurm", "kubernetes", "containers"))) or (timeout and timeout.args[0] >= 900):
         return 0.4  # Such a file can take ten minutes, and must not be left running alone at the end.
-    return 1.0 if item.nodeid.startswith("tests/unit/") else 0.8
+    return 1.0 if item.nodeid.startswith("tests/unit/") else 0.7
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

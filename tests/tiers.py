@@ -190,7 +190,7 @@ REQUIREMENTS = {
         "needs no server, but too much CPU time for the fast tier", Tier.STANDARD, directories=("reference", "security")
     ),
     "slow": Requirement(
-        "takes several seconds or more, because of real timeouts or large input", Tier.ALL, ("sample_server",)
+        "waits for real timeouts, or needs too much CPU time for the standard tier", Tier.ALL, ("sample_server",)
     ),
 }
 

@@ -42,7 +42,7 @@ def compute_min_cost_ms(
     return min(costs)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("is_mixed", [False, True])
 @needs_solver
 def test_small_case_matches_brute_force_cost(is_mixed: bool) -> None:

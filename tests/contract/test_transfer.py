@@ -232,6 +232,7 @@ class TestRunDirectory(TransferTestSuite):
         await assert_checksums_are_computed(directories, server)
 
 
+@pytest.mark.slow
 def test_built_in_transfers_have_documented_capabilities() -> None:
     classes = {scheme: TRANSFERS.load(scheme) for scheme in TRANSFERS.list_names()}
     assert list(classes) == ["file", "http", "https", "s3", "scp", "sftp"]

@@ -48,6 +48,7 @@ async def test_gateway_rejects_targets_file_whose_plugin_is_missing(tmp_path: Pa
             await client.apply(TARGETS_FILE)
 
 
+@pytest.mark.slow
 def test_broken_default_builder_is_reported_as_problem_of_workflow(monkeypatch: pytest.MonkeyPatch) -> None:
     register_plugin(monkeypatch, "warrener.environment_builders", "pip", "other_package:VenvBuilder")
     with pytest.raises(InvalidWorkflowError, match="Several packages provide the environment builder 'pip'"):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.databases import NOW, RUN, make_run_row, make_task_row
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
@@ -16,6 +18,7 @@ async def write(store: Store, changes: ChangeSet) -> None:
     await store.apply(lambda _: (None, changes))
 
 
+@pytest.mark.slow
 async def test_admission_grant_holds_slot_even_if_run_has_finished(store: Store) -> None:
     ended = {"state": RunState.FAILED, "finished_at": NOW, "origin_type": "schedule"}
     waiting, reopening = (

@@ -32,6 +32,7 @@ def with_journal(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:
         return work(journal)
 
 
+@pytest.mark.slow
 async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, store_factory: StoreFactory) -> None:
     async def write(other: Store) -> None:
         for _ in range(10):

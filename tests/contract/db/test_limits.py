@@ -87,6 +87,7 @@ async def test_scheduler_can_have_allocations_for_very_many_limits(store: Store)
     assert len(await store.read(lambda tx: tx.limits.get_allocations(allocations))) == len(allocations)
 
 
+@pytest.mark.slow
 async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_factory: StoreFactory) -> None:
     def take_one(tx: Transaction) -> None:
         tx.limits.lock()

@@ -90,6 +90,7 @@ async def test_pages_by_end_time_list_each_matching_run_once(store: Store, monke
     await store.read(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workflow", [None, "w"])
 async def test_run_that_finishes_between_two_pages_is_listed_once(store: Store, workflow: str | None) -> None:
     rng = Random(2)
@@ -191,6 +192,7 @@ async def test_stats_fold_items_and_time_only_executed_successes(store: Store, m
     assert (stats.runs, stats.is_complete) == (1, False)
 
 
+@pytest.mark.slow
 @pytest.mark.new_database
 async def test_no_query_reads_a_whole_table(store: Store) -> None:
     run = make_run_row(state="failed", finished_at=NOW, tasks=1)

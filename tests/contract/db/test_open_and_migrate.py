@@ -23,12 +23,14 @@ from warrener.db.tables import installation, shards
 pytestmark = pytest.mark.new_database
 
 
+@pytest.mark.slow
 async def test_installation_keeps_its_number_of_shards(store_factory: StoreFactory, store: Store) -> None:
     epochs = await store.transact(lambda tx: tx.shards.acquire(tx.shards.list_all(), "one"))
     assert (await store_factory().migrate(shards=99)).shards == SHARDS
     await store.transact(lambda tx: tx.shards.fence(epochs))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_services_that_start_together_migrate_one_at_a_time(store_factory: StoreFactory, url: str) -> None:
     made = await asyncio.gather(*(store_factory().migrate(shards=number) for number in (3, 5, 7)))
@@ -79,6 +81,7 @@ async def test_killed_database_is_unavailable_and_recovers(postgresql: PostgreSQ
         await store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.postgresql
 async def test_lost_response_times_out_quickly_and_discards_connection(
     postgresql: PostgreSQLServer, postgresql_url: str, monkeypatch: pytest.MonkeyPatch

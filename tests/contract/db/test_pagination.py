@@ -117,6 +117,7 @@ async def test_backup_restore_starts_new_era(store: Store) -> None:
     assert [item.number for item in seen] == [1, 1]
 
 
+@pytest.mark.slow
 async def test_sorted_pages_list_each_matching_task_once(store: Store) -> None:
     rng, rows = Random(1), []
     for n in range(30):

@@ -109,6 +109,7 @@ async def test_work_of_queries_across_runs_does_not_grow_with_history(
     assert not await find_growing(store, queries, lambda: insert_history(store, range(300, 3_000)))
 
 
+@pytest.mark.slow
 async def test_search_finds_its_candidates_without_the_indexes_on_random_ids(store: Store) -> None:
     await insert_history(store, range(300))
 
@@ -170,6 +171,7 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
     assert await store.read(queries["name"]) == 9_000
 
 
+@pytest.mark.slow
 async def test_repeated_lookup_by_name_finds_the_item_that_has_replaced_another(store: Store) -> None:
     run: RunRow = make_run_row(state="running", tasks=5_000, unfinished=2_000)
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]))))
@@ -180,6 +182,7 @@ async def test_repeated_lookup_by_name_finds_the_item_that_has_replaced_another(
         assert await store.read(lambda tx: [get_task(tx, run, "m[0]").n for _ in range(2)]) == [n, n]
 
 
+@pytest.mark.slow
 async def test_lineage_takes_one_query_for_each_distance_and_bounded_work(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:

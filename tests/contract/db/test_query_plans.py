@@ -17,6 +17,7 @@ from warrener.db.rows.runs import RunFilter
 pytestmark = pytest.mark.new_database
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_runs_are_read_in_creation_order_from_an_index(store: Store) -> None:
     def check(connection: Connection) -> None:

@@ -68,6 +68,7 @@ async def delete_expired_runs(store: Store, before: datetime, limit: int) -> lis
     return deleted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [1, 4, 500])
 async def test_expired_runs_are_deleted_with_all_their_rows(store: Store, limit: int) -> None:
     old, older = await add_finished_run(store, "old", 3), await add_finished_run(store, "older", 4)

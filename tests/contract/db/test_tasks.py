@@ -101,6 +101,7 @@ async def test_ready_tasks_are_listed_in_sort_order(store: Store) -> None:
     assert await store.read(lambda tx: tx.tasks.list_ready_queues([0])) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [1, 64, 1024])
 async def test_ready_queue_has_one_order_across_any_number_of_shards(store: Store, number: int) -> None:
     rows = [make_task_row(RUN, n, shard=n * 37 % number, ready_at=NOW - timedelta(seconds=n)) for n in range(50)]
@@ -307,6 +308,7 @@ async def test_new_item_list_replaces_previous_one(store: Store) -> None:
     ]
 
 
+@pytest.mark.slow
 async def test_maps_are_found_among_all_tasks_of_large_run(store: Store) -> None:
     await store.transact(
         lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[MapTaskRow(RUN, 7, get_run_shard(RUN), 100_000, 3)])))

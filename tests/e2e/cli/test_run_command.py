@@ -144,6 +144,7 @@ def test_same_command_resumes_with_its_own_limit(client: Client, project: Projec
     assert (run.state, run.max_parallel, project.first_task_runs) == ("succeeded", 3, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_resuming_repeats_task_whose_source_changed(project: Project, start: Any, is_killed: bool) -> None:
     first = start()
@@ -154,6 +155,7 @@ def test_resuming_repeats_task_whose_source_changed(project: Project, start: Any
     assert second.notices[-1] == "Finished work is repeated, because source.txt changed (read by first)."
 
 
+@pytest.mark.slow
 def test_changed_source_of_running_task_is_noticed(client: Client, project: Project, server: Path) -> None:
     wait = f"until [ -e {project.root}/gate ]; do sleep 0.05; done"
     command = f"cp source.txt out; mkdir -p {project.root}/begun; {wait}"
@@ -181,6 +183,7 @@ def test_resuming_a_paused_run_repeats_task_whose_source_changed(client: Client,
     assert (client.get_run(run).wait().state, project.first_task_runs) == ("succeeded", 2)
 
 
+@pytest.mark.slow
 def test_changed_source_leaves_run_of_live_command_alone(client: Client, project: Project, start: Any) -> None:
     first = start()
     (project.directory / "source.txt").write_text("two")
@@ -189,6 +192,7 @@ def test_changed_source_leaves_run_of_live_command_alone(client: Client, project
     assert (second.run.id != first.run.id, client.get_status(first.run.id).state) == (True, "running")
 
 
+@pytest.mark.slow
 def test_run_is_resumed_through_symlink_to_its_project(project: Project, start: Any) -> None:
     first = start()
     first.alive.close()
@@ -222,6 +226,7 @@ def test_dry_run_passes_cached_results_to_functions(project: Project) -> None:
         assert {(task.action, task.reason[:8]) for task in preview_run(workflow).tasks} == {("cached", "computed")}
 
 
+@pytest.mark.slow
 def test_other_work_stops_only_abandoned_runs(client: Client, project: Project, start: Any) -> None:
     live, detached, killed = start(), start(project.load(label="b"), detach=True), start(project.load(label="c"))
     detached.alive.close()
@@ -232,6 +237,7 @@ def test_other_work_stops_only_abandoned_runs(client: Client, project: Project, 
     assert start(project.load(label="c")).run.id == killed.run.id
 
 
+@pytest.mark.slow
 def test_identical_commands_share_run_until_last_is_interrupted(client: Client, start: Any) -> None:
     first, second = start(), start()
     assert first.run.id == second.run.id
@@ -242,6 +248,7 @@ def test_identical_commands_share_run_until_last_is_interrupted(client: Client, 
     assert client.get_status(first.run.id).state == "cancelled"
 
 
+@pytest.mark.slow
 def test_force_and_explicit_cancellation_start_new_runs(client: Client, start: Any) -> None:
     first = start()
     first.interrupt()
@@ -251,6 +258,7 @@ def test_force_and_explicit_cancellation_start_new_runs(client: Client, start: A
     assert len({first.run.id, forced.run.id, start().run.id}) == 3
 
 
+@pytest.mark.slow
 def test_success_of_killed_command_is_reported_once(client: Client, project: Project, start: Any) -> None:
     killed = start()
     killed.alive.close()
@@ -261,6 +269,7 @@ def test_success_of_killed_command_is_reported_once(client: Client, project: Pro
         assert reported.summary.run.state == fresh.summary.run.state == "succeeded"
 
 
+@pytest.mark.slow
 def test_run_is_not_continued_if_its_published_results_are_gone(client: Client, project: Project, server: Path) -> None:
     workflow = project.load_text("publish: [out]\ntasks:\n  make: {outputs: out, shell: echo new > out}\n")
     with RunStarter(RunFollower(client), workflow, server, {}) as killed:
@@ -271,6 +280,7 @@ def test_run_is_not_continued_if_its_published_results_are_gone(client: Client, 
         assert (finished.summary.published, result.read_text()) == ([str(result)], "new\n")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("client")
 def test_error_shows_first_failed_item_of_sub_workflow_with_its_log(project: Project) -> None:
     workflow = project.load_text("""

@@ -62,6 +62,7 @@ def read(terminal: Terminal, directory: str) -> dict[str, str]:
     return {str(path.relative_to(root)): path.read_text() for path in root.rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 def test_failure_shows_its_command_and_files_and_can_be_repeated_in_a_shell(terminal: Terminal) -> None:
     shown = terminal.run("run", "w.yaml").stdout
     assert "Command:\n  echo '***' > log\n  grep -v $WORD 'bam/B.bam' > 'vcf/B.vcf'\n" in shown

@@ -103,7 +103,7 @@ def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Proje
     assert project.client.get_logs(run, "last") == "".join(expected.values())
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("is_linked", [False, True])
 def test_changes_in_globs_staged_files_sensors_and_sub_workflows_count(project: Project, is_linked: bool) -> None:
     tasks = {
@@ -133,6 +133,7 @@ def test_changes_in_globs_staged_files_sensors_and_sub_workflows_count(project: 
     assert project.client.get_logs(run, "last") == "old new new new "
 
 
+@pytest.mark.slow
 def test_rerun_includes_new_match_of_a_sensor(project: Project) -> None:
     project.write("drop/a", "old ")
     fields = {"awaits": [{"file": "drop/*"}], "inputs": "{{ awaited[0].files }}"}
@@ -142,6 +143,7 @@ def test_rerun_includes_new_match_of_a_sensor(project: Project) -> None:
     assert (project.finish(run), project.client.get_logs(run, "last")) == (["sense"], "old new")
 
 
+@pytest.mark.slow
 def test_linked_runs_reuse_every_kind_of_task_until_a_dependency_runs_again(project: Project) -> None:
     tasks = {
         "load": project.job("load", "echo {{ params.day }}"),
@@ -166,6 +168,7 @@ def test_linked_runs_reuse_every_kind_of_task_until_a_dependency_runs_again(proj
     assert project.finish(run) == ["alone"]
 
 
+@pytest.mark.slow
 def test_linked_run_does_not_reuse_result_that_predates_a_rerun_of_its_dependency(project: Project) -> None:
     tasks = {"load": project.job("load"), "query": project.job("query", needs=["load"])}
     run = project.fail(workflow := project.define(tasks))
@@ -217,6 +220,7 @@ def test_inputs_are_checked_with_the_variables_of_a_command_that_has_ended(
         project.client.cancel(run)
 
 
+@pytest.mark.slow
 def test_rerun_notices_an_edited_item_file_and_is_rejected_after_a_move_of_the_project(project: Project) -> None:
     task = "{for_each: {lines: samples.txt}, outputs: 'o/{{ item }}', shell: 'touch {{ outputs }}'}"
     project.write("w.yaml", f"workflow: listed\npublish: [o/]\ntasks:\n  a: {task}")

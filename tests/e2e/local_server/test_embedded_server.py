@@ -65,6 +65,7 @@ def list_job_pids(project: Path) -> list[int]:
     return [int(pid) for pid in (project / "starts").read_text().split()] if (project / "starts").exists() else []
 
 
+@pytest.mark.slow
 def test_clients_share_one_server_that_restarts_after_a_crash_and_stops_with_them(project: Path) -> None:
     barrier = Barrier(2, timeout=90)
 

@@ -109,6 +109,7 @@ def test_browser_follows_servers_and_looking_resumes_nothing(terminal: Terminal)
         assert probe.connect_ex(("127.0.0.1", urlsplit(screen.split()[0]).port or 0))
 
 
+@pytest.mark.slow
 def test_directory_without_state_gets_advice_and_no_state(terminal: Terminal, tmp_path: Path) -> None:
     done = terminal.run("ui")
     assert (done.returncode, "`warrener run FILE`" in done.stderr) == (2, True), done.stderr

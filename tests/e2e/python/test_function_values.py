@@ -114,6 +114,7 @@ def run(client: Client, workflow: Any, **params: Any) -> tuple[Run, Any]:
     return handle, handle.result(timeout=100)
 
 
+@pytest.mark.slow
 def test_map_over_a_stored_list_and_a_returned_file(client: Client, code: ModuleType) -> None:
     handle, result = run(client, code.parts, sizes=[1, 30_000, 3_000, 9_000])
     assert result == ([1, 30_000, 3_000, 9_000], 2)
@@ -121,6 +122,7 @@ def test_map_over_a_stored_list_and_a_returned_file(client: Client, code: Module
     assert client.get_output(handle.id, "extract")["value"]["rows"]["format"] == "lines"
 
 
+@pytest.mark.slow
 def test_cached_function_gets_its_stored_value_even_if_that_was_deleted(client: Client, code: ModuleType) -> None:
     def find_cache_miss() -> str | None:
         handle, result = run(client, code.first_length, size=70_000)
@@ -142,6 +144,7 @@ def test_results_parameters_and_constants_that_exceed_a_message(client: Client, 
     assert result == [[[code.extract([31_000])] * 5, days, forged, constant], constant]
 
 
+@pytest.mark.slow
 def test_client_on_another_host_downloads_the_result(
     client: Client, code: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -164,6 +167,7 @@ def test_client_on_another_host_downloads_the_result(
         load_run_result(client, handle.id)
 
 
+@pytest.mark.slow
 def test_cache_hit_restores_stored_values_and_follows_their_content(client: Client, code: ModuleType) -> None:
     def list_cache_hits(sizes: list[int]) -> list[str]:
         handle, result = run(client, code.cached_rows, sizes=sizes)
@@ -173,6 +177,7 @@ def test_cache_hit_restores_stored_values_and_follows_their_content(client: Clie
     assert [*map(list_cache_hits, ([40_000] * 2, [40_000] * 2, [40_001] * 2))] == [[], ["echo"], []]
 
 
+@pytest.mark.slow
 def test_function_in_yaml_gets_the_stored_result_of_another(client: Client, code: ModuleType, tmp_path: Path) -> None:
     table = {"$type": "result", "value": "{{ tasks.extract.output }}"}
     tasks = {

@@ -97,6 +97,7 @@ def client(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> Iterator[Clie
         yield opened
 
 
+@pytest.mark.slow
 def test_run_shows_calls_and_one_log_but_no_turns(terminal: Terminal, client: Client) -> None:
     lines = terminal.check_output("run", "flows.py:handles").splitlines()
     printed = ["first", "second", "third"]

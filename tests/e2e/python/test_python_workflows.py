@@ -95,6 +95,7 @@ def test_maps_branches_and_parts_give_the_results_of_plain_python(client: Client
     }
 
 
+@pytest.mark.slow
 def test_single_run_and_deployment_see_the_same_parameters(client: Client) -> None:
     params = {
         "day": "2026-12-01",
@@ -112,6 +113,7 @@ def test_single_run_and_deployment_see_the_same_parameters(client: Client) -> No
     assert repr(run_as_deployed(client, examples.typed_parameters, params)) == repr(expected)
 
 
+@pytest.mark.slow
 def test_commands_and_functions_exchange_values_and_files(project: Terminal) -> None:
     call = """\nif __name__ == "__main__":\n    print(commands(["it's", "a b"]))\n"""
     done = run_script(project, Path(examples.__file__).read_text() + call)

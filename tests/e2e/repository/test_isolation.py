@@ -32,6 +32,7 @@ with connect(None) as connection:
 """
 
 
+@pytest.mark.slow
 def test_killed_test_has_used_its_own_server_and_leaves_nothing_behind(tmp_path: Path) -> None:
     (own := tmp_path / ".config/warrener").mkdir(parents=True)
     (own / "warrener.toml").write_text("gateway = 'http://127.0.0.1:1'")

@@ -88,7 +88,7 @@ def by_find_links_only(_home: Path, _index: str, wheels: Path) -> dict[str, str]
     return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels)}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("configure_index", [by_variable, by_file, by_find_links_only])
 def test_setup_installs_from_index_configured_for_pip(
     checkout: Path, index: str, tmp_path: Path, configure_index: Callable[[Path, str, Path], dict[str, str]]
@@ -104,6 +104,7 @@ def test_setup_installs_from_index_configured_for_pip(
     assert list(checkout.glob(".venv/lib/*/site-packages/probe.py")), done.stderr
 
 
+@pytest.mark.slow
 def test_setup_reinstalls_whenever_entry_points_change(checkout: Path) -> None:
     """This includes a change back to an earlier state, as when switching between branches."""
     (checkout / NEEDED[1]).write_text('import sys; print(*sys.argv, file=open("uv.log", "a"))')

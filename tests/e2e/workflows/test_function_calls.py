@@ -163,6 +163,7 @@ def client(up: UpProcess) -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.slow
 def test_call_returns_function_result(client: Client) -> None:
     assert client.call("sums.add", a=1, b=2).result(60) == 3
     assert client.call("sums.add", a="{{ params.args }}", b="").result(60) == "{{ params.args }}"
@@ -244,6 +245,7 @@ def test_slow_call_does_not_delay_other_results(client: Client, up: UpProcess) -
     assert next(ended) is slow
 
 
+@pytest.mark.slow
 def test_threads_can_share_client(client: Client) -> None:
     totals: Counter[int] = Counter()
 
@@ -287,6 +289,7 @@ def test_workflow_calls_worker_task_like_any_other(
     assert done.stdout == f"{expected}\n"
 
 
+@pytest.mark.slow
 async def test_async_client_calls_are_awaitable(up: UpProcess) -> None:
     async with AsyncClient(up.gateway) as client:
         assert await client.call("sums.add", a=1) == 1
@@ -323,6 +326,7 @@ def _runs(client: Client, workflow: str) -> int:
     return number
 
 
+@pytest.mark.slow
 def test_calls_example_prints_expected_output(up: UpProcess) -> None:
     done = subprocess.run(
         [sys.executable, ROOT / "examples/calls.py"],

@@ -137,6 +137,7 @@ async def testbed(
 # ── delivery ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 async def test_host_failure_is_emailed_within_seconds(testbed: AlertingTestbed, server: MailServer) -> None:
     processor = testbed.make_processor()
     async with testbed.run_processors(processor):
@@ -166,6 +167,7 @@ async def test_host_failure_is_emailed_within_seconds(testbed: AlertingTestbed, 
             assert token in body
 
 
+@pytest.mark.slow
 async def test_alerts_from_database_and_broker_are_both_emailed(testbed: AlertingTestbed, server: MailServer) -> None:
     await testbed.raise_alerts(failed(1))
     async with testbed.run_processors(testbed.make_processor()):
@@ -217,6 +219,7 @@ async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: Alerti
     assert len(bytes(largest)) < 64 * 1024
 
 
+@pytest.mark.slow
 async def test_resolutions_within_window_share_one_email(testbed: AlertingTestbed, server: MailServer) -> None:
     await testbed.raise_alerts(failed(1))
     async with testbed.run_processors(testbed.make_processor()):
@@ -229,6 +232,7 @@ async def test_resolutions_within_window_share_one_email(testbed: AlertingTestbe
     assert body.count("RESOLVED  task failed") == 2
 
 
+@pytest.mark.slow
 async def test_incident_is_emailed_once_when_opened_and_once_when_resolved(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
@@ -247,6 +251,7 @@ async def test_incident_is_emailed_once_when_opened_and_once_when_resolved(
     assert len(server.mails) == 2
 
 
+@pytest.mark.slow
 async def test_newline_in_name_neither_injects_header_nor_loses_alert(
     testbed: AlertingTestbed, server: MailServer
 ) -> None:
@@ -281,6 +286,7 @@ async def test_server_with_wrong_certificate_is_skipped_for_next_server(
     assert wrong.tries == 0
 
 
+@pytest.mark.slow
 async def test_alerts_are_held_during_mail_server_outage_and_sent_once(
     testbed: AlertingTestbed, authority: CertificateAuthority
 ) -> None:

@@ -115,6 +115,7 @@ async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) ->
     assert await poll_and_store(monitor, store, minutes=65) == [(AlertKind.RUN_STUCK, run, True)]
 
 
+@pytest.mark.slow
 async def test_stuck_runs_beyond_one_page_are_reported_once_and_resolved(
     store: SqlStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -188,6 +188,7 @@ def test_readable_or_missing_password_file_is_rejected(secret: Path) -> None:
 # ── webhooks ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 async def test_webhook_is_signed_and_response_status_decides_result(secret: Path) -> None:
     requests: list[tuple[bytes, bytes]] = []
     answers = [b"200 OK", b"503 Busy", b"429 Slowly", b"410 Gone", b"301 Moved"]

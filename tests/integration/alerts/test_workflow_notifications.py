@@ -98,6 +98,7 @@ async def test_failure_is_sent_to_address_and_secret_webhook_and_retried(tmp_pat
     assert not any(part in second["text"] for part in ("<!", "@all", "`x`", "hunter2", "\x1b"))
 
 
+@pytest.mark.slow
 async def test_alerts_and_notifications_name_workflow_and_parameters_and_link_to_task(
     tmp_path: Path, web: WebServer
 ) -> None:
@@ -128,6 +129,7 @@ async def test_alerts_and_notifications_name_workflow_and_parameters_and_link_to
     assert (url in payload["text"], "day=" in payload["text"], "@all" in payload["text"]) == (True, True, False)
 
 
+@pytest.mark.slow
 async def test_shared_server_notifies_only_confirmed_addresses_and_allowed_hosts(
     tmp_path: Path, web: WebServer
 ) -> None:
@@ -170,6 +172,7 @@ def find_closed_port() -> int:
         return listener.getsockname()[1]
 
 
+@pytest.mark.slow
 async def test_client_warns_of_recipients_that_cannot_be_reached(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -306,6 +306,7 @@ def update_container(docker: Path, number: int, **fields: Any) -> None:
     path.write_text(json.dumps(known))
 
 
+@pytest.mark.slow
 async def test_compose_scales_up_and_drains_highest_numbered_container(docker: Path) -> None:
     driver = make_compose_driver(docker)
     assert (await driver.list_members()).count == 0
@@ -322,6 +323,7 @@ async def test_compose_scales_up_and_drains_highest_numbered_container(docker: P
     assert f"rm {'3' * 64}\n" in (docker / "calls").read_text()
 
 
+@pytest.mark.slow
 async def test_compose_keeps_draining_container_when_scaling_up(docker: Path) -> None:
     driver = make_compose_driver(docker)
     await driver.scale(2, {})
@@ -331,6 +333,7 @@ async def test_compose_keeps_draining_container_when_scaling_up(docker: Path) ->
     assert "--scale job=3" in (docker / "calls").read_text()
 
 
+@pytest.mark.slow
 async def test_compose_stops_container_after_drain_timeout(docker: Path) -> None:
     driver = make_compose_driver(docker, timeout_s=0)
     await driver.scale(2, {})
@@ -338,6 +341,7 @@ async def test_compose_stops_container_after_drain_timeout(docker: Path) -> None
     await wait_for_counts(driver, 1)
 
 
+@pytest.mark.slow
 async def test_compose_ignores_one_off_containers(docker: Path) -> None:
     update_container(docker, 8, one_off=True)
     update_container(docker, 9, one_off=True, running=False)
@@ -350,6 +354,7 @@ async def test_compose_ignores_one_off_containers(docker: Path) -> None:
     assert not any(f"{verb} {number * 64}" in text for verb in ("rm", "USR1") for number in ("8", "9"))
 
 
+@pytest.mark.slow
 async def test_compose_treats_restarted_draining_container_as_active(docker: Path) -> None:
     driver = make_compose_driver(docker, timeout_s=0)
     await driver.scale(2, {})
@@ -359,6 +364,7 @@ async def test_compose_treats_restarted_draining_container_as_active(docker: Pat
     assert f"stop {'2' * 64}" not in (docker / "calls").read_text()
 
 
+@pytest.mark.slow
 async def test_compose_removes_exited_containers_before_scaling_up(docker: Path) -> None:
     """Otherwise Compose would restart an exited container and remove a draining one that is still working."""
     driver = make_compose_driver(docker)
@@ -373,6 +379,7 @@ async def test_compose_removes_exited_containers_before_scaling_up(docker: Path)
     assert f"rm {'1' * 64}\n" in (docker / "calls").read_text()
 
 
+@pytest.mark.slow
 async def test_compose_tolerates_container_removed_during_listing(docker: Path) -> None:
     driver = make_compose_driver(docker)
     await driver.scale(2, {})

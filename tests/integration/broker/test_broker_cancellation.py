@@ -34,7 +34,7 @@ CALLS: dict[str, Callable[[RabbitMQBroker], Coroutine[Any, Any, object]]] = {
 }
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 async def test_cancelled_call_raises_no_other_error(amqp_url: str, name: str) -> None:
     loop, cancelled = asyncio.get_running_loop(), 0

@@ -151,6 +151,7 @@ async def test_ack_and_resume_do_not_wait_for_the_network(rabbitmq, amqp_url, pr
         assert (delivery.body, delivery.redelivered, logs) == (make_message("second").body, False, [])
 
 
+@pytest.mark.slow
 async def test_consumer_is_notified_when_its_queue_is_deleted(amqp_url):
     lost: list[str] = []
     async with connected(amqp_url) as broker:
@@ -164,6 +165,7 @@ async def test_consumer_is_notified_when_its_queue_is_deleted(amqp_url):
         assert JOBS.name in lost
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ["binding", "exchange"])
 async def test_deleted_binding_or_exchange_is_restored_without_losing_queue(amqp_url, what):
     lost: list[str] = []

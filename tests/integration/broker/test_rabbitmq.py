@@ -182,6 +182,7 @@ async def test_broker_down_at_startup_is_retried_and_logged_once(node, amqp_url,
     await receive_until(subscription, "a")
 
 
+@pytest.mark.slow
 async def test_deleted_queue_is_declared_and_consumed_again(amqp_url, connect):
     broker = connect(amqp_url)
     subscription = await broker.subscribe([JOBS], prefetch=10)

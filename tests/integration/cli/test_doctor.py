@@ -56,6 +56,7 @@ def get_messages(found: dict[str, list[dict[str, str]]], about: str, health: str
     return " | ".join(item["message"] for item in found.get(about, ()) if item["status"] == health)
 
 
+@pytest.mark.slow
 def test_healthy_installation_has_no_faults(
     doctor: Doctor, amqp_url: str, postgresql_url: str, serf_agent: SerfAgent
 ) -> None:

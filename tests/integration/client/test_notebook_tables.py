@@ -7,6 +7,7 @@ import pickle
 from html.parser import HTMLParser
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from IPython.core.formatters import DisplayFormatter
@@ -40,6 +41,7 @@ class Display(HTMLParser):
         self.texts.append(data)
 
 
+@pytest.mark.slow
 async def test_runs_and_lists_of_runs_display_as_tables(tmp_path: Path) -> None:
     params = {"label": HOSTILE, "api_token": "hunter2"}
     workflow = {"workflow": "plots", "params": dict.fromkeys(params, "none"), "tasks": {"t": {"shell": "true"}}}

@@ -45,6 +45,7 @@ def tls_database_url(postgresql: PostgreSQLServer, authority: CertificateAuthori
     postgresql.sql("SELECT pg_reload_conf()")
 
 
+@pytest.mark.slow
 async def test_database_connection_uses_tls_and_verifies_certificate(
     tls_database_url: str, authority: CertificateAuthority, tmp_path: Path
 ) -> None:

@@ -201,6 +201,7 @@ async def test_maximum_length_file_names_can_be_staged(site: SiteLayout, directo
     assert to.read_bytes() == b"here"
 
 
+@pytest.mark.slow
 async def test_sparse_file_stays_sparse(site: SiteLayout, directory: Path) -> None:
     with (directory / "disk.img").open("wb") as image:
         image.write(b"begin")
@@ -332,6 +333,7 @@ async def test_body_is_stored_without_content_decoding(site: SiteLayout, web: We
     assert await fetch(http(site, web), site, web.url("/a.gz")) == b"not really gzip"
 
 
+@pytest.mark.slow
 async def test_status_size_timeout_and_connection_errors_have_clear_messages(site: SiteLayout, web: WebServer) -> None:
     web.pages["/busy?signature=s3cr3t"] = FakeResponse(b"", 503)
     web.pages["/big"] = FakeResponse(b"x" * 2000)
@@ -476,6 +478,7 @@ async def test_broken_plugin_affects_only_its_scheme(
     await executor.execute(assignment(site, [{"from": "file:a", "to": "a"}], []))
 
 
+@pytest.mark.slow
 async def test_download_with_checksum_is_repeated_only_if_its_project_lacks_it(
     site: SiteLayout, web: WebServer
 ) -> None:

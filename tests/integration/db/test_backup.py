@@ -115,7 +115,7 @@ async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) ->
     assert (await read_database(settings))[0] == ["one"]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 async def test_restore_is_rejected_while_services_are_running(settings: Settings, tmp_path: Path) -> None:
     await accept(settings, "one")
     backup = await create_backup(settings, tmp_path / "backup")

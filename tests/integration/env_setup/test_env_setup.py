@@ -32,6 +32,7 @@ def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> A
     return AssignedAttempt(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
 
 
+@pytest.mark.slow
 async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     executor = EnvironmentTaskExecutor(create_provider(Settings(site_root=site.root)))
@@ -45,6 +46,7 @@ async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
     assert [text for text in printed if text.startswith("built in")] == printed[-1:]
 
 
+@pytest.mark.slow
 async def test_damaged_environment_is_kept_for_its_runs_and_new_one_is_built(tmp_path: Path) -> None:
     async def built(run: str) -> BuiltEnvironment:
         async with open_local_host(tmp_path / "envs", run_id=RunId(run * 16)) as host:

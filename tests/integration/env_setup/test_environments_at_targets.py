@@ -122,6 +122,7 @@ async def test_removed_environment_is_rebuilt_and_a_resumed_run_keeps_its_versio
         await build(local, **spec, pinned_digest=first["digest"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["md5", "sha256"])
 async def test_conda_lock_file_is_verified_and_equals_the_solved_environment(
     local: TargetProvider, tmp_path: Path, algorithm: str
@@ -175,6 +176,7 @@ async def test_condarc_leads_to_the_mirror(local, tmp_path, mirror, condarc, con
     assert run_in(built, 'grep -r s3cr3t "$CONDA_PREFIX"') == ""
 
 
+@pytest.mark.slow
 async def test_user_condarc_comes_before_that_of_the_installation(local: TargetProvider, tmp_path: Path) -> None:
     spec = {"conda": ["tool"], "init": [f"export HOME={tmp_path} CONDA_EXE={tmp_path}/root/bin/conda"]}
     (tmp_path / "root/condarc.d").mkdir(parents=True)
@@ -215,6 +217,7 @@ async def test_full_disk_quotes_the_installer_and_frees_the_space(small_disk: Pa
     assert [*small_disk.glob("envs/[!.]*")] == []
 
 
+@pytest.mark.slow
 async def test_build_runs_after_the_init_lines(local: TargetProvider, tmp_path: Path) -> None:
     release_wheel(tmp_path, 1)
     built = await build(local, pip=["tool"], init=["echo Welcome", f"export PIP_NO_INDEX=1 PIP_FIND_LINKS={tmp_path}"])

@@ -102,6 +102,7 @@ def list_environments(envs: Path) -> list[str]:
     return [path.name for path in envs.iterdir() if not path.name.endswith(".lock")]
 
 
+@pytest.mark.slow
 async def test_environment_has_its_packages_and_is_reused(uv: Venvs) -> None:
     received = BuildOutput()
     built = await uv.build(SIX, log=received)
@@ -146,6 +147,7 @@ async def test_edited_source_directory_is_built_again(uv: Venvs, tmp_path: Path)
     assert run(built.python, "-c", "import slow; print(slow.x)") == "20"
 
 
+@pytest.mark.slow
 async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: Venvs) -> None:
     received = BuildOutput()
     built = await uv.build(SIX, log=received)
@@ -157,6 +159,7 @@ async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: Venvs) ->
     assert (await uv.build(SIX, log=received)).reused
 
 
+@pytest.mark.slow
 async def test_files_added_by_job_do_not_trigger_rebuild(uv: Venvs) -> None:
     built = await uv.build(SIX, log=BuildOutput())
     (built.path / SITE_PACKAGES / "more.py").write_text("")
@@ -194,6 +197,7 @@ async def test_build_does_not_see_worker_secrets(uv: Venvs, tmp_path: Path) -> N
     assert "s3cr3t" not in seen
 
 
+@pytest.mark.slow
 async def test_lock_with_hashes_requires_hash_for_every_package(uv: Venvs, tmp_path: Path) -> None:
     assert not (await uv.build(EnvironmentTaskSpec.model_validate({"pip": {"text": LOCK}}), log=BuildOutput())).reused
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
@@ -210,6 +214,7 @@ async def test_wrong_hash_in_lock_fails_build(venvs: Venvs, tmp_path: Path) -> N
     assert list_environments(tmp_path / "envs") == []
 
 
+@pytest.mark.slow
 async def test_cancelled_build_leaves_no_processes_or_files(uv: Venvs, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
@@ -293,6 +298,7 @@ async def test_build_waits_for_surviving_installer_of_killed_worker(uv: Venvs, t
     assert run(built.python, "-c", "import slow; print(slow.x)") == "1"
 
 
+@pytest.mark.slow
 async def test_killed_installer_fails_build_and_leaves_no_files(uv: Venvs, tmp_path: Path) -> None:
     begun = tmp_path / "begun"
     os.mkfifo(begun)
@@ -329,6 +335,7 @@ async def test_missing_python_is_reported_and_not_downloaded(uv: Venvs) -> None:
     assert failed.value.cause is FailureCause.ENV
 
 
+@pytest.mark.slow
 async def test_python_version_is_found_on_path(uv: Venvs) -> None:
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     built = await uv.build(EnvironmentTaskSpec.model_validate({"pip": {"python": version}}), log=BuildOutput())

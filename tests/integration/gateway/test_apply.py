@@ -90,6 +90,7 @@ async def test_pause_for_one_project_is_not_widened_to_all(client: AsyncClient) 
     assert await client.get("suspensions") == []
 
 
+@pytest.mark.slow
 async def test_file_replaces_members_and_reports_what_it_omits(client: AsyncClient) -> None:
     lab = {"members": {"bob": "maintainer", "eve": "submitter"}, "groups": {"bob": "viewer"}}
     first = {"users": {"ada": {"admin": True}}, "pools": {"old": {"projects": ["old"]}}}

@@ -67,6 +67,7 @@ async def publish_message(settings: Settings, key: str, body: MessageBody) -> No
     await broker.close()
 
 
+@pytest.mark.slow
 async def test_workers_command_lists_workers_and_shows_details(
     run_cli: CliInvoker, client: AsyncClient, settings: Settings, store: Store
 ) -> None:
@@ -91,6 +92,7 @@ async def test_workers_command_lists_workers_and_shows_details(
     assert "cannot be combined" in str((await run_cli("workers", "--json", "--watch")).exception)
 
 
+@pytest.mark.slow
 async def test_autoscaler_groups_are_listed_with_reasons(
     run_cli: CliInvoker, client: AsyncClient, settings: Settings
 ) -> None:
@@ -126,6 +128,7 @@ async def test_autoscaler_groups_are_listed_with_reasons(
     assert "specify an autoscaler FILE" in str((await run_cli("workers", "autoscaler", "check")).exception)
 
 
+@pytest.mark.slow
 async def test_config_command_changes_live_settings(run_cli: CliInvoker) -> None:
     assert "No overrides are set" in (await run_cli("admin", "get", "settings")).stdout
     assert "setting/backlog created" in (await run_cli("admin", "set", "setting/backlog", "5000")).stdout
@@ -142,6 +145,7 @@ async def test_config_command_changes_live_settings(run_cli: CliInvoker) -> None
     assert parse_json_output(await run_cli("admin", "get", "settings", "--json")) == []
 
 
+@pytest.mark.slow
 async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: CliInvoker, store: Store) -> None:
     dead_letters = [
         DeadLetterRow(0, f"m{n}", "three strikes", "warrener.control", "wake", "wake/1", b"{}", {"x": "y"}, NOW)
@@ -157,6 +161,7 @@ async def test_dead_letters_can_be_listed_shown_and_dropped(run_cli: CliInvoker,
     assert "no dead letter" in str((await run_cli("events", "replay", f"dead-letter/{number}")).exception)
 
 
+@pytest.mark.slow
 async def test_settings_command_shows_values_sources_and_presets(
     run_cli: CliInvoker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +189,7 @@ applications:
 """
 
 
+@pytest.mark.slow
 async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: CliInvoker, tmp_path: Path) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)
     assert parse_json_output(await run_cli("admin", "apply", str(file), "--dry-run", "--json"))["dry_run"]
@@ -210,6 +216,7 @@ async def test_target_can_be_paused_and_resumed(run_cli: CliInvoker, tmp_path: P
     assert "is paused" not in (await run_cli("admin", "get", "targets")).stdout
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("known", ["workflow/nightly", "project/default", "owner/adele", "circuit/target:local"])
 async def test_pause_of_a_mistyped_name_suggests_the_known_one(
     run_cli: CliInvoker, client: AsyncClient, known: str
@@ -220,6 +227,7 @@ async def test_pause_of_a_mistyped_name_suggests_the_known_one(
     assert (await run_cli("pause", known)).stderr == ""
 
 
+@pytest.mark.slow
 async def test_limit_can_be_set_shown_and_removed(run_cli: CliInvoker) -> None:
     assert parse_json_output(await run_cli("admin", "set", "limit/tape", "3", "--json"))["changes"]
     assert "tape 3 0 0" in " ".join((await run_cli("admin", "get", "limits")).stdout.split())
@@ -242,6 +250,7 @@ async def test_drain_is_shown_until_resumed(run_cli: CliInvoker, client: AsyncCl
     assert "new disks" not in (await run_cli("workers")).stdout
 
 
+@pytest.mark.slow
 async def test_pool_accepts_only_its_current_broker_users(
     run_cli: CliInvoker, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:

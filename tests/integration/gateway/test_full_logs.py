@@ -40,6 +40,7 @@ async def read_full_stdout(gateway: GatewayContext, worker: str, ref: AttemptRef
     return text
 
 
+@pytest.mark.slow
 async def test_full_log_is_available_while_job_runs_and_after_receipt(
     store: Store, tmp_path: Path, monkeypatch
 ) -> None:
@@ -68,6 +69,7 @@ async def test_full_log_is_available_while_job_runs_and_after_receipt(
     await scheduler.close()
 
 
+@pytest.mark.slow
 def test_full_log_is_not_available_for_calls(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call()})
     with pytest.raises(NotFoundError, match=r"full logs are kept only for jobs; omit --full to see the start"):

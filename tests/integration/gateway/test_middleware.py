@@ -68,6 +68,7 @@ def port() -> int:
         return free
 
 
+@pytest.mark.slow
 async def test_tcp_requires_token_except_for_health(tmp_path: Path, port: int) -> None:
     url = f"http://127.0.0.1:{port}"
     async with run_gateway(make_settings(tmp_path, listen=url, token=TOKEN)) as client:

@@ -90,6 +90,7 @@ async def test_client_submitting_in_loop_backs_off_until_backlog_drains(tmp_path
     assert 5 <= pauses_s[0] <= 7.5
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("client")
 async def test_excess_concurrent_submissions_are_rejected_and_succeed_on_retry(settings: Settings) -> None:
     busy = 0

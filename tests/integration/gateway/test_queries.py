@@ -46,6 +46,7 @@ async def test_ambiguous_id_prefix_is_rejected(client: AsyncClient) -> None:
         await client.get_status(run[0])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("name", "error", "message"),
     [
@@ -157,6 +158,7 @@ async def test_workers_are_listed_from_their_table(client: AsyncClient, store: S
     assert [(worker.name, worker.kind, worker.free, worker.state) for worker in found] == [("job-a", "job", 3, "up")]
 
 
+@pytest.mark.slow
 async def test_openapi_document_and_workflow_schema_are_served(raw: httpx.AsyncClient) -> None:
     described = (await raw.get("/api/v1/openapi.json")).json()
     assert described["info"]["title"] == "Warrener"

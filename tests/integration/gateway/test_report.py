@@ -77,6 +77,7 @@ async def test_report_is_self_contained_and_safe_with_hostile_text(
     assert isinstance((await _report(settings, run.id, "-o", "no/such/file")).exception, InvalidRequestError)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "size"),
     [("map", 300), *(pytest.param(shape, 100_000, marks=pytest.mark.slow) for shape in ("map", "graph"))],
@@ -99,7 +100,7 @@ async def test_report_from_a_remote_gateway_stays_small(tmp_path: Path, shape: s
         assert text in _Document(result.stdout).text
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "shape",
     [

@@ -34,6 +34,7 @@ async def test_wait_for_results_returns_when_first_run_finishes(
     assert (result["run"], result["state"], result["outputs"]) == (runs[7], "cancelled", None)
 
 
+@pytest.mark.slow
 async def test_results_that_exceed_response_size_come_in_next_response(raw: httpx.AsyncClient, store: Store) -> None:
     runs = [make_run_row(str(n), state="succeeded", finished_at=NOW) for n in range(100)]
     output = json.dumps("x" * 60_000)
@@ -114,6 +115,7 @@ async def test_outputs_that_are_too_large_raise_an_error_but_do_not_affect_waiti
         await run.result()
 
 
+@pytest.mark.slow
 async def test_result_of_corrupt_run_agrees_with_its_status(
     client: AsyncClient, raw: httpx.AsyncClient, store: Store
 ) -> None:

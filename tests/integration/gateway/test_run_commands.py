@@ -23,6 +23,7 @@ from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener_services.cli.__main__ import app
 
 
+@pytest.mark.slow
 async def test_thousand_runs_are_cancelled_in_one_request(client: AsyncClient, store: Store) -> None:
     request = [RunRequest(key=str(n)) for n in range(1_000)]
     runs = [run.id for run in await client.submit_many(WORKFLOW, request, owner="ada")]
@@ -73,6 +74,7 @@ async def test_null_bytes_from_client_do_not_reach_database(
         assert (await raw.get(path, params={name: "\0"})).status_code == 200
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("state", "what", "message"),
     [

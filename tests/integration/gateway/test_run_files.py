@@ -105,6 +105,7 @@ async def test_digest_gives_no_access_to_another_project(fleet: Fleet) -> None:
     assert (await run_files.get_run_directory(RUN, fleet.gateway)).lost.paths == ["stolen"]
 
 
+@pytest.mark.slow
 async def test_run_with_more_layers_than_fit_into_a_message(fleet: Fleet) -> None:
     fleet.add_task({"first": b"1", "replaced": b"old"})
     fleet.layers *= 4 * MAX_LAYERS

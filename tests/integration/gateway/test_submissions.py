@@ -59,6 +59,7 @@ async def test_reused_key_reports_how_existing_run_differs(client: AsyncClient) 
     assert "a different workflow" in other.note
 
 
+@pytest.mark.slow
 async def test_concurrent_submissions_share_commits(raw: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     commits = 0
     apply = SqlStore.apply

@@ -61,6 +61,7 @@ async def test_target_can_be_paused_and_resumed(client: AsyncClient) -> None:
         await client.resume("target/hpc")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "body",
     [

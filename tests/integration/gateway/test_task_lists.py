@@ -71,6 +71,7 @@ async def test_reading_task_or_its_log_loads_no_other_task(client: AsyncClient, 
     assert [call.args[0].name for call in read.call_args_list] == ["last", "last"]
 
 
+@pytest.mark.slow
 async def test_cli_pages_through_tasks_and_counts_groups(settings: Settings, run: RunId) -> None:
     async def typed(*args: str) -> str:
         env = {"WARRENER_GATEWAY": settings.listen_url, "WARRENER_STATE": str(settings.state)}
@@ -85,6 +86,7 @@ async def test_cli_pages_through_tasks_and_counts_groups(settings: Settings, run
     assert f"`warrener tasks list {run} --group m`" in await typed("logs", run, "m")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("key", ["data/a.csv", "../why", "a/logs", "[/ ?#%"])
 async def test_map_item_is_found_with_any_key(client: AsyncClient, store: Store, run: RunId, key: str) -> None:
     name = f"m[{key}]"
@@ -96,6 +98,7 @@ async def test_map_item_is_found_with_any_key(client: AsyncClient, store: Store,
     assert await client.get_logs(run, name) == ""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("output", [{"n": -1}, {"m": 1}, None, 7])
 async def test_skipping_approval_validates_output_against_its_fields(
     client: AsyncClient, store: Store, run: RunId, output: Any

@@ -139,6 +139,7 @@ async def test_referenced_files_survive_cleanup_and_restore_and_any_gateway_serv
     assert (tmp_path / "site/code/default" / digest / "lib/data").read_bytes() == DATA
 
 
+@pytest.mark.slow
 async def test_only_valid_signed_address_replaces_token(directory: Path, tmp_path: Path, store: Store) -> None:
     settings = make_settings(tmp_path, token=TOKEN)
     upload, other = read_directory(directory), read_directory(directory / "lib")
@@ -164,6 +165,7 @@ async def test_upload_that_was_cut_short_continues(
     assert (await client.find_missing_uploads([DIGEST]), messages[0]) == ({}, "Uploading 1 file: 300.0 kB of 525.3 kB")
 
 
+@pytest.mark.slow
 async def test_wrong_upload_does_not_block_the_right_one(
     client: AsyncClient, raw: httpx.AsyncClient, directory: Path
 ) -> None:
@@ -201,6 +203,7 @@ async def test_unsafe_or_incomplete_manifest_is_rejected_by_name(
         await client.submit(WORKFLOW | {"code": {"digest": digest}})
 
 
+@pytest.mark.slow
 async def test_quota_counts_each_content_of_a_project_once(tmp_path: Path) -> None:
     async with run_gateway(make_settings(tmp_path, upload_quota="1MB")) as client:
         await client.upload(Upload.from_contents({"a": DATA, "b": DATA}))
@@ -210,6 +213,7 @@ async def test_quota_counts_each_content_of_a_project_once(tmp_path: Path) -> No
         await client.upload(more, project="other")
 
 
+@pytest.mark.slow
 async def test_worker_repairs_damaged_copies(
     client: AsyncClient, store: Store, settings: Settings, directory: Path, tmp_path: Path
 ) -> None:

@@ -24,6 +24,7 @@ async def advertise(store: Store, *roots: str, kind: TaskKind = TaskKind.JOB) ->
     await store.transact(lambda tx: tx.workers.save([row]))
 
 
+@pytest.mark.slow
 async def test_directory_that_workers_cannot_use_is_uploaded_or_rejected(
     client: AsyncClient, store: Store, tmp_path: Path
 ) -> None:

@@ -49,6 +49,7 @@ async def request_heartbeats(broker: Broker) -> None:
     await retry_until_success(lambda: broker.publish(call), UnroutableError)
 
 
+@pytest.mark.slow
 @pytest.mark.rabbitmq
 @pytest.mark.serf
 async def test_membership_is_published_over_rabbitmq_and_again_on_heartbeat_request(amqp_url, serf_agent: SerfAgent):

@@ -172,11 +172,13 @@ async def check_values_and_files(worker: JobExecutorHarness, **fields: Any) -> N
     assert await pass_on(make_call(worker, "write", **fields), "read", "paths") == ["first", "second", "missing"]
 
 
+@pytest.mark.slow
 async def test_large_values_and_written_files_reach_the_next_task(worker: JobExecutorHarness, project: Path) -> None:
     await check_values_and_files(worker, directory=str(project), workdir="private")
     assert not (project / "report.txt").exists()
 
 
+@pytest.mark.slow
 async def test_file_that_is_passed_on_in_the_project_is_stored_again(worker, project: Path) -> None:
     await check_values_and_files(worker, directory=str(project))
 
@@ -185,6 +187,7 @@ async def test_values_and_files_reach_the_next_task_on_a_remote_target(remote_wo
     await check_values_and_files(remote_worker, directory=str(project))
 
 
+@pytest.mark.slow
 async def test_deleted_value_is_reported_with_its_task(worker: JobExecutorHarness) -> None:
     table = await run(worker, first := make_call(worker, "rows", {"n": 5_000}))
     open_store(worker.site, DEFAULT_PROJECT).delete([table["rows"]["value"]])
@@ -220,6 +223,7 @@ async def test_unsupported_result_is_rejected_and_a_missing_one_is_an_error(work
         await call(worker, "vanish")
 
 
+@pytest.mark.slow
 async def test_function_runs_in_the_workflows_directory_with_the_packaged_code(
     worker: JobExecutorHarness, project: Path
 ) -> None:
@@ -231,6 +235,7 @@ async def test_function_runs_in_the_workflows_directory_with_the_packaged_code(
     assert (await call(worker, "read", {"paths": paths}, after=[first], directory=str(project)))[0] == "first"
 
 
+@pytest.mark.slow
 async def test_async_multiprocessing_and_progress_work(worker: JobExecutorHarness) -> None:
     assignment = make_call(worker, "parallel", {"first": 2, "others": [3]})
     assert await worker.executor.execute(assignment) == [4, 9]
@@ -244,7 +249,7 @@ async def test_function_needs_only_the_standard_library(worker: JobExecutorHarne
     assert (found[0], {*found[1]} - {"sitecustomize", "cloudpickle"}) == (env, {"__main__", "etl", "warrener"})
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "name"),
     [
@@ -264,6 +269,7 @@ async def test_result_that_depends_on_an_undeclared_file_is_not_cached(worker, p
     assert (second.is_uncacheable, second.warning) == (False, "")
 
 
+@pytest.mark.slow
 async def test_files_that_a_function_only_writes_do_not_prevent_caching(worker, project: Path) -> None:
     code = "[path.write_text('new'), Path('log').write_text('x'), Path('log').read_text()]"
     await run(worker, assignment := make_evaluation(worker, project, code, Path("products.csv")))
@@ -276,6 +282,7 @@ async def test_result_is_not_cached_if_another_process_edits_an_input(worker, pr
     assert assignment.is_uncacheable
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("argument", "edited"),
     [
@@ -301,6 +308,7 @@ async def test_files_that_arguments_name_are_inputs(worker, project: Path, argum
     assert after["digest"] != before["digest"]
 
 
+@pytest.mark.slow
 async def test_rerun_notices_the_edit_of_a_file_that_a_function_has_read(worker, project: Path) -> None:
     write = "open('log', 'a').write('x'), bool(sqlite3.connect('db').execute('create table t (a)'))"
     code = f"[open('products.csv').read(), {write}]"
@@ -326,6 +334,7 @@ async def test_function_that_gets_a_huge_directory_is_not_cached(worker, project
     )
 
 
+@pytest.mark.slow
 async def test_function_sees_only_the_current_outputs_of_upstream_tasks(worker, project: Path) -> None:
     fields = {"inputs": ["parts/*.txt"], "produced": ["parts/*.txt"]}
     for names in (["a.txt", "b.txt"], ["a.txt"]):

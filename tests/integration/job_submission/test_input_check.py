@@ -83,6 +83,7 @@ def test_undeclared_input_is_reported_with_entries_that_fix_it(top: Path, script
     assert check(top, script, entries) == ([], [], [])
 
 
+@pytest.mark.slow
 def test_software_and_the_jobs_own_files_are_not_reported(top: Path) -> None:
     subprocess.run(
         ["bash", "-c", "git init -q; git add data; touch -d yesterday data/*"], cwd=top / "project", check=True

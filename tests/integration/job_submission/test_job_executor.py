@@ -62,6 +62,7 @@ async def test_missing_command_fails_with_error(worker):
     assert "no-such-command cannot be started" in str(failed)
 
 
+@pytest.mark.slow
 async def test_usage_includes_all_processes_of_job(worker):
     script = "(head -c 30000000 /dev/zero | tail -c 30000000 | wc -c) & head -c 5000000 /dev/zero > file; wait"
     assignment = worker.make_assignment(script, resources={"cpus": 2, "memory": "1GiB"})

@@ -36,6 +36,7 @@ async def test_failed_command_fails_the_script(worker, text):
     assert (await worker.expect_failure(script(worker, text))).exit_code == 3
 
 
+@pytest.mark.slow
 async def test_closed_pipe_is_explained(worker):
     failure = await worker.expect_failure(script(worker, "yes | head -1"))
     assert failure.exit_code == 141

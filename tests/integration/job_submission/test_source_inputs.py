@@ -74,6 +74,7 @@ async def test_large_input_that_is_also_an_output_is_a_copy(project: Project) ->
     assert project.outputs == {"large.dat": LARGE + "x"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("script", "name"), [
     ("ln -s data/big out", "out"), ("mv data/big out", "out"), ("ln data/big out", "out"),
     ("ln -s data out", "out/big"), ("mkdir out; ln -s ../data/big out/big", "out/big"),
@@ -111,6 +112,7 @@ async def test_change_of_absolute_input_is_detected_after_worker_restart(project
     assert f"the input {original} changed" in str(await successor.expect_failure(adopted))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ending", ["exit 3", "kill -9 $$", "echo no-json > $WARRENER_OUTPUT", "rm also"])
 async def test_failed_attempt_has_no_outputs(project: Project, ending: str) -> None:
     assignment = project.assign(f"echo x | tee done >also; {ending}", outputs=["done", "also"])

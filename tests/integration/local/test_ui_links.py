@@ -66,6 +66,7 @@ async def test_banner_names_the_ui_although_services_are_late(
     assert "web UI      not ready yet (to open it: warrener ui)" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 async def test_doctor_notices_public_url_that_does_not_lead_to_the_login_page(tmp_path: Path) -> None:
     async def check(gateway_url: str, /, **own: str) -> list[str]:
         settings = make_settings(tmp_path, ui_listen=str(port), public_url=gateway_url)

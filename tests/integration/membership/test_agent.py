@@ -180,6 +180,7 @@ async def run_until_ready(config: SerfAgentConfig) -> None:
         await agent.ready.wait()
 
 
+@pytest.mark.slow
 async def test_name_conflict_makes_members_choose_new_names(tmp_path):
     first, second = make_config(tmp_path / "1"), make_config(tmp_path / "2")
     for one in (first, second):
@@ -200,6 +201,7 @@ async def test_name_conflict_makes_members_choose_new_names(tmp_path):
     assert "has the same name as this one, perhaps" in str(logs)
 
 
+@pytest.mark.slow
 async def test_agent_dies_with_its_parent_process(tmp_path):
     code = (
         "import asyncio, sys; from pathlib import Path\n"

@@ -71,6 +71,7 @@ async def serf_at(settings: Settings) -> AsyncIterator[SerfMembership]:
             await membership.close()
 
 
+@pytest.mark.slow
 @pytest.mark.serf
 async def test_change_reaches_services_even_if_event_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.membership.serf.live_config.POLL_INTERVAL_S", 0.3)
@@ -128,6 +129,7 @@ async def test_all_dynamic_settings_fit_in_one_event(tmp_path: Path) -> None:
         await membership.broadcast_event(CONFIG_EVENT_NAME, encode_signed(broadcast, read_signer(tmp_path / "keys")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changes_before", [0, 2])
 async def test_config_version_increases_after_backup_is_restored(tmp_path: Path, changes_before: int) -> None:
     url = Settings(state=tmp_path).store_url

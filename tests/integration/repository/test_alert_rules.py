@@ -177,6 +177,7 @@ def build_promtool_test(case: Case) -> dict[str, object]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.prometheus
 def test_rules_fire_exactly_when_they_should(tmp_path: Path) -> None:
     tests = {"rule_files": [str(MONITORING / "alerts.yml")], "tests": [*map(build_promtool_test, CASES)]}

@@ -81,6 +81,7 @@ def test_plain_amqp_worker_executes_calls(fleet: LocalInstallation) -> None:
     assert (bad.state, bad.message) == ("failed", "KeyError: 'words.none'")
 
 
+@pytest.mark.slow
 async def test_plain_amqp_worker_handles_grant_that_arrives_before_confirm(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_BROKER", "amqp://localhost/")
     program, _, _ = (EXAMPLES / "worker_by_amqp.py").read_text().partition("\npublic = ")

@@ -50,7 +50,7 @@ def started(body: str, seconds: float = 20) -> subprocess.Popen[str]:
     return process
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_first_signal_stops_service_gracefully(number: signal.Signals) -> None:
     process = started("await asyncio.Event().wait()")
@@ -72,6 +72,7 @@ FORKING = """
 """
 
 
+@pytest.mark.slow
 def test_signal_to_forked_child_does_not_stop_service() -> None:
     output, errors = start(FORKING.strip()).communicate(timeout=30)
     assert output == "up\n-15\nstill up\n", errors
@@ -86,6 +87,7 @@ STUBBORN = """
 """
 
 
+@pytest.mark.slow
 def test_second_signal_forces_exit_unless_it_immediately_follows_first() -> None:
     process = started(STUBBORN.strip())
     process.send_signal(signal.SIGTERM)
@@ -100,6 +102,7 @@ def test_second_signal_forces_exit_unless_it_immediately_follows_first() -> None
     assert "received a second signal" in errors
 
 
+@pytest.mark.slow
 def test_service_exits_when_stop_timeout_expires() -> None:
     process = started(STUBBORN.strip(), seconds=0.2)
     process.send_signal(signal.SIGTERM)
@@ -108,7 +111,7 @@ def test_service_exits_when_stop_timeout_expires() -> None:
     assert "the stop timeout expired" in errors
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "code"),
     [
@@ -120,6 +123,7 @@ def test_expected_error_is_printed_as_one_line(body: str, code: int) -> None:
     assert ended(start(body)) == (code, "program: WARRENER_KEYS: no such directory\n")
 
 
+@pytest.mark.slow
 def test_unexpected_error_is_logged_as_json_with_traceback_without_passwords() -> None:
     code, errors = ended(start('raise ZeroDivisionError("amqp://me:secret@host/")'))
     assert code == 1

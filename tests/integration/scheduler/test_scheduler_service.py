@@ -245,6 +245,7 @@ async def test_run_is_accepted_dispatched_and_completed(testbed: SchedulerTestbe
     assert [row.leader for row in await testbed.store.read(lambda tx: tx.shards.list_all())] == [None] * SHARDS
 
 
+@pytest.mark.slow
 async def test_dispatch_lost_with_in_process_broker_is_repeated_immediately(tmp_path: Path) -> None:
     """As in `warrener up`, the broker stops with the scheduler and restarts empty."""
 
@@ -391,6 +392,7 @@ async def test_new_scheduler_grants_pending_claims_of_unknown_worker_immediately
     assert {ref.attempt for ref in executor.started} == {1}
 
 
+@pytest.mark.slow
 async def test_failing_log_batches_are_dropped_without_reloading_state_for_each(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -416,6 +418,7 @@ async def test_failing_log_batches_are_dropped_without_reloading_state_for_each(
     assert len(loads) < 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archiving", [True, False])
 async def test_finished_runs_are_deleted_by_retention_policy(
     testbed: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
@@ -438,6 +441,7 @@ async def test_finished_runs_are_deleted_by_retention_policy(
         assert [row["table"] for row in read_archive(directory) if run in row.values()] == ["tasks", "runs"]
 
 
+@pytest.mark.slow
 async def test_runs_are_kept_if_archiving_fails(
     testbed: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -516,6 +520,7 @@ async def test_second_scheduler_gets_its_share_and_takes_over_when_first_stops(t
     assert await testbed.store.read(lambda tx: tx.schedulers.list_all()) == []
 
 
+@pytest.mark.slow
 async def test_run_accepted_for_other_scheduler_is_dispatched_immediately(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -528,6 +533,7 @@ async def test_run_accepted_for_other_scheduler_is_dispatched_immediately(
             await asyncio.wait_for(testbed.complete_run(f"r{n}"), 10)
 
 
+@pytest.mark.slow
 async def test_shards_of_dead_scheduler_are_taken_over_after_lease_expires(testbed: SchedulerTestbed) -> None:
     store = Disconnectable(testbed.open(), StoreUnavailableError, "transact", "read")
     async with testbed.scheduler("one", store=store):
@@ -539,6 +545,7 @@ async def test_shards_of_dead_scheduler_are_taken_over_after_lease_expires(testb
         await testbed.complete_run("b")
 
 
+@pytest.mark.slow
 async def test_slowly_starting_scheduler_is_not_considered_dead(testbed: SchedulerTestbed) -> None:
     there = asyncio.Event()
 

@@ -60,6 +60,7 @@ async def wait_for_spans(collector: TraceCollector, count: int) -> list[Received
     return collector.list_spans()
 
 
+@pytest.mark.slow
 async def test_run_is_one_trace_across_a_failover(
     harness: SchedulerHarness, worker: FakeWorker, collector: TraceCollector
 ) -> None:

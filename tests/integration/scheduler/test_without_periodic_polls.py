@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
@@ -29,6 +30,7 @@ workflows:
 """
 
 
+@pytest.mark.slow
 def test_first_and_cached_run_need_no_periodic_poll(tmp_path, monkeypatch):
     monkeypatch.setattr(database_polling, "POLL_INTERVAL", timedelta(hours=1))
     monkeypatch.setattr(event_processing, "_STEP_INTERVAL_S", 3600)

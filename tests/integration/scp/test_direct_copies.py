@@ -166,6 +166,7 @@ async def test_failed_direct_copy_falls_back_to_worker_and_failed_login_is_not_r
     assert pair.relayed == relayed
 
 
+@pytest.mark.slow
 def test_key_is_restricted_only_to_plain_untranslated_addresses() -> None:
     assert _build_from_option(["10.0.0.1", "*", '::1%",pty', "fd00::1"], "10.0.0.1") == 'from="10.0.0.1,fd00::1",'
     assert _build_from_option(["10.0.0.1"], "192.0.2.1") == ""

@@ -35,7 +35,7 @@ class FakeDockerCompose:
         return Path(command[1]).read_text()
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(("state", "wrong"), [("succeeded", 0), ("failed", 1)])
 async def test_client_job_and_database_records_are_checked_together(
     postgresql: PostgreSQLServer, postgresql_url: str, tmp_path: Path, state: str, wrong: int

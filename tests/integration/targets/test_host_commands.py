@@ -10,6 +10,7 @@ import pytest
 from warrener.targets.host_checks import HostCommandResult, run_command
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("iterations", range(1, 9))
 async def test_shutdown_at_any_point_of_the_start_does_not_hang(iterations: int) -> None:
     others = asyncio.all_tasks()

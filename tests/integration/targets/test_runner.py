@@ -44,6 +44,7 @@ def launch(directory: Path) -> subprocess.Popen[bytes]:
     )
 
 
+@pytest.mark.slow
 def test_runner_imports_only_fast_standard_library_modules():
     imported = set()
     for node in ast.walk(ast.parse(SOURCE.read_text())):

@@ -123,6 +123,7 @@ async def test_dispatch_with_pending_claim_is_requeued_when_worker_stops() -> No
 _OF_JOBS = ("worker.inputs-staged", "worker.started", "worker.outputs-stored")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "point", [name for name in crash_points.CRASH_POINTS if name.startswith("worker.") and name not in _OF_JOBS]
 )

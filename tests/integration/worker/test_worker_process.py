@@ -86,6 +86,7 @@ async def dispatch_call(scheduler: FakeScheduler, n: int, function: str, *args: 
     await scheduler.send_dispatches(made, task_queue="call.app", claim=once, issued_at=datetime.now(UTC))
 
 
+@pytest.mark.slow
 async def test_sigterm_stops_worker_after_running_call_finishes(amqp_url: str, tmp_path: Path) -> None:
     async with (
         run_fake_scheduler(amqp_url, tmp_path) as scheduler,

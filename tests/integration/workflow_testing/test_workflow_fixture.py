@@ -123,6 +123,7 @@ def project(tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_python_workflow_runs_with_stubs(run_workflow, project, monkeypatch):
     monkeypatch.delitem(sys.modules, "etl", raising=False)  # Another test may have loaded a file of this name.
     reports = []
@@ -144,6 +145,7 @@ def test_python_workflow_runs_with_stubs(run_workflow, project, monkeypatch):
     assert "etl" not in sys.modules
 
 
+@pytest.mark.slow
 def test_workflow_function_catches_the_exception_of_a_stub(run_workflow, project):
     stubs = {"fetch": Mock(side_effect=KeyError("a")), "fetch[b]": 2, "scp": Mock(side_effect=OSError), "unused": 0}
     run = run_workflow(f"{project}/flows.py:recover", stubs=stubs)
@@ -151,6 +153,7 @@ def test_workflow_function_catches_the_exception_of_a_stub(run_workflow, project
     assert run.states == {"inner.fetch[a]": "failed", "fetch[b]": "succeeded", "scp": "failed"}
 
 
+@pytest.mark.slow
 def test_clock_approvals_sensors_and_state_have_stubs(run_workflow, project):
     start = datetime(2026, 12, 1, tzinfo=UTC)
     stubs = {"now": start, "approve": True, "approve-2": False, "wait": [{"files": ["a"]}], "state": {"last": start}}
@@ -159,16 +162,19 @@ def test_clock_approvals_sensors_and_state_have_stubs(run_workflow, project):
     assert run.saved_state == {"last": start + timedelta(days=2)}
 
 
+@pytest.mark.slow
 def test_workflow_function_that_does_not_repeat_itself_fails(run_workflow, project):
     with pytest.raises(TaskFailedError, match=r"flows.py:\d+: the workflow function does not repeat itself"):
         run_workflow(f"{project}/flows.py:unstable", stubs={"fetch": None})
 
 
+@pytest.mark.slow
 def test_unknown_stub_of_a_python_workflow_is_an_error(run_workflow, project):
     with pytest.raises(ValueError, match=r"no task 'fetsh'.*did you mean 'fetch'"):
         run_workflow(f"{project}/flows.py:single", stubs={"fetsh": None, "fetch": None})
 
 
+@pytest.mark.slow
 def test_files_of_stubs_do_not_stay_in_the_project(run_workflow, tmp_path):
     (tmp_path / "reads.py").write_text(
         "from warrener import shell, workflow\n"
@@ -181,6 +187,7 @@ def test_files_of_stubs_do_not_stay_in_the_project(run_workflow, tmp_path):
     assert {path.name: path.read_text() for path in tmp_path.glob("*.txt")} == {"old.txt": "real"}
 
 
+@pytest.mark.slow
 def test_file_pipeline_leaves_the_project_and_the_process_as_they_were(run_workflow, project, monkeypatch, capsys):
     monkeypatch.chdir(project)
     monkeypatch.setenv("WARRENER_STATE", str(project / ".warrener"))
@@ -210,6 +217,7 @@ def test_file_pipeline_leaves_the_project_and_the_process_as_they_were(run_workf
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.slow
 def test_yaml_workflow_gets_a_code_package(run_workflow, tmp_path):
     (tmp_path / "maths.py").write_text("def pair(n):\n    return n, n\n")
     run = run_workflow(define(pair={"function": "maths:pair", "kwargs": {"n": 1}}), code=tmp_path)
@@ -221,6 +229,7 @@ def test_failed_run_raises_with_the_task_and_its_log(run_workflow):
         run_workflow(define(broken={"shell": "echo s3 is missing; exit 3"}))
 
 
+@pytest.mark.slow
 async def test_expected_failure_can_be_examined_in_an_async_test(run_workflow):
     upload, alert = Mock(side_effect=subprocess.CalledProcessError(75, "scp")), AsyncMock()
     definition = define(
@@ -273,6 +282,7 @@ def test_unknown_stub_is_an_error(run_workflow, name, message):
         run_workflow(define(align={"for_each": ["A"], "shell": "true"}), stubs={name: None})
 
 
+@pytest.mark.slow
 def test_timeout_explains_the_wait_and_stops_the_jobs(run_workflow, tmp_path):
     definition = define(
         slow={"shell": f"echo $$ > {tmp_path}/pid; exec sleep 600"}, wait={"awaits": {"event": "go"}, "shell": "true"}
@@ -283,6 +293,7 @@ def test_timeout_explains_the_wait_and_stops_the_jobs(run_workflow, tmp_path):
         assert not psutil.pid_exists(int(path.read_text()))
 
 
+@pytest.mark.slow
 def test_loading_the_plugin_imports_nothing_of_the_engine():
     code = "import sys, warrener_plugins.workflow_testing.plugin; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()

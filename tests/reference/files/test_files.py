@@ -29,7 +29,8 @@ def check_seeds(options: Options, seeds: Iterable[int]) -> None:
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param([51, 100], id="edit-before-rerun-and-sample-sheet"),
+        pytest.param([100], id="sample-sheet"),
+        pytest.param([51], id="edit-before-rerun", marks=pytest.mark.slow),
         pytest.param([13], id="file-times-and-killed-command", marks=pytest.mark.slow),
     ],
 )

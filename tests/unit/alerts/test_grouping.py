@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -124,6 +125,7 @@ def test_notifications_of_group_are_at_least_one_window_apart(pauses: list[int])
     assert all(later - earlier >= WINDOW for earlier, later in itertools.pairwise(due_times))
 
 
+@pytest.mark.slow
 def test_burst_of_alerts_yields_one_notification_with_truncated_list() -> None:
     state = GroupingState()
     for start in range(1, 10_001, 500):

@@ -142,6 +142,7 @@ class AlertingTestbed:
 # ── Alerts received through the broker ──
 
 
+@pytest.mark.slow
 def test_alert_of_kind_test_from_broker_is_ignored() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -178,7 +179,7 @@ def test_resolution_with_future_timestamp_does_not_suppress_later_alerts() -> No
 # ── Clock skew ──
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [timedelta(days=-400), timedelta(hours=12)], ids=str)
 def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, tmp_path: Path) -> None:
     async def main() -> None:
@@ -201,6 +202,7 @@ def test_processor_uses_database_time_if_host_clock_is_wrong(ahead: timedelta, t
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_corrupt_alert_row_does_not_block_other_notifications() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -246,6 +248,7 @@ async def hang() -> None:
     await asyncio.sleep(10_000)
 
 
+@pytest.mark.slow
 def test_read_only_database_is_reported() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -310,6 +313,7 @@ def test_database_outage_email_is_retried_with_backoff() -> None:
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_exception_while_sending_outage_email_does_not_stop_processor() -> None:
     async def burn(_: EmailMessage) -> NotificationSendResult:
         raise RuntimeError("it burns")
@@ -354,6 +358,7 @@ def test_flapping_database_is_reported_once_per_window() -> None:
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_long_outage_buffers_each_incident_and_its_resolution_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener_services.alerts.processor._MAX_BUFFERED_INCIDENTS", 20)
 
@@ -382,6 +387,7 @@ def test_long_outage_buffers_each_incident_and_its_resolution_once(monkeypatch: 
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_incident_that_flaps_during_outage_keeps_its_last_state() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
@@ -505,6 +511,7 @@ def test_unknown_fields_in_notification_content_are_ignored() -> None:
     assert (content.raised, content.raised_count) == ([1], 1)
 
 
+@pytest.mark.slow
 def test_exception_while_sending_does_not_block_other_notifications() -> None:
     async def burn(mail: EmailMessage) -> NotificationSendResult:
         if "host-1" in str(mail):
@@ -556,6 +563,7 @@ def test_email_sent_just_before_outage_is_not_resent_by_other_processor() -> Non
     run_in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_send_times_out_before_other_processor_can_claim_notification() -> None:
     async def hang_once(_: EmailMessage) -> NotificationSendResult:
         if len(testbed.mail.mails) == 1:

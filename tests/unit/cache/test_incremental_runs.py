@@ -57,6 +57,7 @@ def harness(tmp_path: Path) -> CacheHarness:
     return create_harness(tmp_path)
 
 
+@pytest.mark.slow
 def test_only_jobs_downstream_of_a_change_run_again(harness: CacheHarness) -> None:
     assert [*harness.run(PIPELINE).values()] == [NEW] * 7
     for name in SOURCES:
@@ -82,6 +83,7 @@ def test_only_jobs_downstream_of_a_change_run_again(harness: CacheHarness) -> No
     assert harness.run(PIPELINE) == {"plot": "plot.py changed"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("change", "request_fields", "reason"),
     [
@@ -110,6 +112,7 @@ def test_results_survive_a_move_and_a_new_name_and_do_not_expire(harness: CacheH
     assert harness.run(ONE_JOB) == {}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("fields", "others", "reason"),
     [
@@ -150,7 +153,7 @@ def test_defaults_apply_to_sub_workflows_and_skip_tasks_that_cannot_be_cached(ha
         WorkflowDefinition.parse({"workflow": "w", "tasks": ONE_JOB, "defaults": {"cache": {"key": "k"}}})
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["task", "map", "each"])
 def test_needs_without_a_file_invalidates_when_upstream_ran_again(harness: CacheHarness, shape: str) -> None:
     load = step("{{ item }}.done", inputs=["data/{{ item }}"], for_each=["A", "B"])
@@ -188,6 +191,7 @@ def test_missing_input_fails_the_first_attempt(harness: CacheHarness) -> None:
     assert "nowhere" in task.message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("env", [{}, LARGE])
 def test_edit_in_the_run_directory_reaches_no_job(harness: CacheHarness, env: Any) -> None:
     tasks = {"a": step("out", env=env), "b": step("b", inputs=["out", "genome"])}
@@ -230,6 +234,7 @@ def test_hit_keeps_a_result_alive_when_older_runs_are_removed(harness: CacheHarn
     assert harness.client.list_cache_entries() == []
 
 
+@pytest.mark.slow
 def test_many_input_files_are_compared_by_directory(harness: CacheHarness) -> None:
     tasks = {"a": step("out", inputs=["many", "genome"])}
     for n in range(201):
@@ -249,6 +254,7 @@ def test_job_that_waits_for_a_helper_is_explained_by_it(harness: CacheHarness) -
     assert "1 unfinished task." in why.explanation
 
 
+@pytest.mark.slow
 def test_provenance_links_tasks_by_their_files(harness: CacheHarness) -> None:
     harness.run(PIPELINE)
     harness.run(PIPELINE)  # Cached tasks have files too.
@@ -262,6 +268,7 @@ def test_provenance_links_tasks_by_their_files(harness: CacheHarness) -> None:
         assert "omits files beyond 3" in str(harness.client.get_provenance(harness.last_run))
 
 
+@pytest.mark.slow
 def test_helpers_are_invisible(harness: CacheHarness) -> None:
     run = harness.start(ONE_JOB)
     (helper,) = harness.list_in_flight()
@@ -281,6 +288,7 @@ def test_helpers_are_invisible(harness: CacheHarness) -> None:
         assert (counts.succeeded, counts.total) == (7, 7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["force", "rerun"])
 def test_forced_tasks_replace_their_results_in_maps_and_sub_workflows(harness: CacheHarness, how: str) -> None:
     tasks = {
@@ -324,6 +332,7 @@ def test_dry_run_lists_globs_of_source_files_and_of_cached_outputs(harness: Cach
     assert [name for name in harness.dry_run(tasks) if name.startswith("part")] == ["part[1]", "part[2]"]
 
 
+@pytest.mark.slow
 def test_dry_run_predicts_that_deleted_temporary_outputs_are_created_again(harness: CacheHarness) -> None:
     tasks = {"a": step("tmp", inputs=["genome"], temporary=True), "b": step("out", inputs=["tmp", "data/A"])}
     harness.run(tasks)
@@ -410,7 +419,7 @@ def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: l
         assert harness.get_output_path("plot").read_text() == incremental
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("later", [
     {"b": step("data/C", inputs=["out"])},
     {"b": step("data/{{ item }}", inputs=["out"], for_each=["A", "C"])},
@@ -462,6 +471,7 @@ def test_sub_workflow_that_awaits_something_is_not_cached_by_default() -> None:
     assert WorkflowDefinition.parse(definition).task_templates[0].uncached_reason == "it has awaits"
 
 
+@pytest.mark.slow
 def test_dry_run_predicts_failure_for_missing_input_unless_it_may_still_appear(harness: CacheHarness) -> None:
     harness.run(PIPELINE)
     (harness.project / "data/B").unlink()

@@ -157,6 +157,7 @@ def test_leader_keeps_key_after_lost_attempt_which_is_counted_separately(events_
     assert (counts(events_harness), events_harness.client.get_cache_stats().lost) == ((0, 1, 1), 1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("which", "dropped"),
     [
@@ -176,6 +177,7 @@ def test_invalidation_drops_only_matching_entries(events_harness: EventsHarness,
     assert len(events_harness.list_in_flight(submit_cached(events_harness, awaits={"dataset": "d"}))) == dropped
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cache", [{"ttl": 5}, {"version": 2}, {"scope": "workflow"}, {"key": "k"}])
 def test_different_key_or_expired_result_is_miss(events_harness: EventsHarness, cache: Any) -> None:
     events_harness.finish_attempts(submit_cached(events_harness))
@@ -192,6 +194,7 @@ def is_hit(
     return len(events_harness.dispatches) == before
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("scope", "shares_with"),

@@ -16,6 +16,7 @@ from warrener_services.cli.backup import verify_backup
 EMPTY_MANIFEST = json.dumps({"format": 2, "files": {}, "store": {"revision": 1}})
 
 
+@pytest.mark.slow
 def test_an_oversized_manifest_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "manifest.json").write_text(EMPTY_MANIFEST + " " * 2**26)
     with pytest.raises(InvalidRequestError, match="missing or damaged"):

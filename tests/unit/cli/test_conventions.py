@@ -86,6 +86,7 @@ def test_commands_are_at_most_three_levels_deep() -> None:
     assert [name for name, _ in _commands() if len(name.split()) > 3] == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", ["run", "submit", "runs list", "workflows backfills create", "admin"])
 def test_help_does_not_show_python_types(command: str) -> None:
     shown = CliRunner().invoke(app, [*command.split(), "--help"]).stdout
@@ -104,6 +105,7 @@ def _list_invalid_command_lines() -> Iterator[str]:
                 yield f"{name} {param.opts[0]}=x" if is_option else arguments
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("args", [*_list_invalid_command_lines(), "runs --limit=0", "submit --priority=10"])
 def test_invalid_values_are_rejected_without_raw_pydantic_messages(args: str) -> None:
     result = CliRunner().invoke(app, args.split())

@@ -38,6 +38,7 @@ def test_plugin_adds_command_at_any_level(monkeypatch: pytest.MonkeyPatch, name:
     assert word in CliRunner().invoke(app, [*group, "--help"]).stdout
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reference", ["no_such_module:app", "json:loads", "empty_command:app"])
 @pytest.mark.parametrize("name", ["broken", "runs.broken"])
 def test_broken_plugin_breaks_only_its_own_command(monkeypatch: pytest.MonkeyPatch, name: str, reference: str) -> None:
@@ -52,6 +53,7 @@ def test_broken_plugin_breaks_only_its_own_command(monkeypatch: pytest.MonkeyPat
     assert f"The command {name!r}" in str(error)
 
 
+@pytest.mark.slow
 def test_only_modules_of_command_and_its_group_are_imported() -> None:
     code = "import atexit, sys; atexit.register(lambda: print(*sys.modules, file=sys.stderr))\n"
     code += "from warrener_services.cli.__main__ import main; main()"

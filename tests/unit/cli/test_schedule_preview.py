@@ -24,6 +24,7 @@ def preview(*args: str) -> Any:
     return CliRunner().invoke(app, ["workflows", "schedules", "preview", *args], catch_exceptions=False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.get('cron')} {case.get('zone', '')}")
 def test_schedule_from_other_project_fires_at_intended_times(case: dict[str, Any]) -> None:
     lines = [case["cron"]] if isinstance(case.get("cron"), str) else case.get("cron", [])

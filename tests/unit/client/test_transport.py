@@ -164,6 +164,7 @@ async def test_certificate_and_host_name_are_verified(server: Server, connect, t
         await connect(url)()
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 @pytest.mark.parametrize("is_call", [False, True])

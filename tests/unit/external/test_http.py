@@ -73,7 +73,7 @@ def make_harness(directory: Path, service: Any, **more: Any) -> ExternalJobHarne
     )
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_job_is_launched_once_and_polled_to_completion_despite_server_errors(tmp_path: Path, service: Any) -> None:
     events_harness, service.status = make_harness(tmp_path, service), 503
     run = events_harness.submit_external({"n": "{{ 1 + 1 }}"})

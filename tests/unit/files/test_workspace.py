@@ -90,6 +90,7 @@ def test_jobs_without_outputs_leave_what_bash_leaves_in_one_directory(jobs: Jobs
         assert describe(jobs.start([*view.entries.values()])[1]) == describe(plain), step
 
 
+@pytest.mark.sampled
 @SIZES
 @pytest.mark.parametrize("write", ["echo x >> in", "cp -p in time; printf x | dd of=in conv=notrunc; touch -r time in"])
 @pytest.mark.parametrize("is_source", [False, True])

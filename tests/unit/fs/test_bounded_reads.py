@@ -32,6 +32,7 @@ class EndlessStream(io.RawIOBase):
         return len(buffer)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "read",
     [

@@ -18,6 +18,7 @@ NAMES = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_each_directory_gets_its_own_database(tmp_path: Path) -> None:
     for number, name in enumerate(NAMES, start=1):
         state = tmp_path / os.fsdecode(name)

@@ -110,7 +110,7 @@ async def start_gateway() -> AsyncIterator[Gateway]:
             task.cancel()
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @virtual_time
 async def test_viewers_share_renders_and_get_only_patches() -> None:
     async with start_gateway() as gateway:
@@ -149,7 +149,7 @@ async def test_page_across_runs_shows_a_change_without_an_event_within_a_second(
         assert route.renders * route.cost_s <= 18 * live_pages.MAX_PAGE_SHARE
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @virtual_time
 async def test_expensive_pages_share_a_budget_and_do_not_slow_a_cheap_page_much() -> None:
     async with start_gateway() as gateway:

@@ -10,6 +10,7 @@ import pytest
 from warrener_services.gateway import routes
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "module", sorted({*routes.ROUTE_MODULES, *(module.name for module in pkgutil.iter_modules(routes.__path__))})
 )

@@ -183,6 +183,7 @@ def test_only_job_of_same_batch_confirms_submission(tmp_path: Path, owner: str, 
     assert not (tmp_path / "waits" / "owner").exists()
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_batches_grow_when_many_jobs_are_queued() -> None:
     runner, directories = ScriptedCommandRunner(accept_all), InMemoryBatchStore()

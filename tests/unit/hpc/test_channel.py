@@ -35,7 +35,7 @@ async def test_remote_reads_whole_handshake_before_reporting_error(
     await remote.communicate()
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["target_server", "store_server", "diagnostics"])
 def test_remote_module_needs_only_standard_library_and_helper_archive(module: str, tmp_path: Path) -> None:
     subprocess.run(["tar", "xz"], input=build_helper_archive().tar, cwd=tmp_path, check=True, capture_output=True)
@@ -63,6 +63,7 @@ def main(options):
 """
 
 
+@pytest.mark.slow
 async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path: Path) -> None:
     remote = await asyncio.create_subprocess_exec(
         sys.executable, "-c", WAITS + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE

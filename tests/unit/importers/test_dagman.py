@@ -355,6 +355,7 @@ EXPANDING_FILES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", EXPANDING_FILES)
 def test_every_kind_of_expansion_is_charged(directory: Path, monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     monkeypatch.setattr(ImportBudget, "_INITIAL", 2_000_000)

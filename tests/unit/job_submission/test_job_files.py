@@ -86,6 +86,7 @@ MAKE_DIR = "mkdir d; echo a > d/a.p; echo b > d/b.p", {**PROJECT, "outputs": ["d
 READ_DIR = [("find . -path './d/*' | sort", {}), ("find d | sort", {"inputs": ["d"]}), ("cat d/*.p d/e/f", NOTES)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("steps", [
     [("echo head > t", {}), ("cat notes >> t", NOTES), ("cat t", {})],
     [("echo head > t", {}), ("cat notes >> t", {**NOTES, "outputs": ["t"]}), ("cat t", {})],
@@ -111,6 +112,7 @@ async def test_chain_of_jobs_prints_what_bash_prints(jobs: Jobs, tmp_path: Path,
         assert jobs.stdout == bash(script, plain)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("padding", ["", "touch pad{1..101}$RANDOM"], ids=["small", "large"])
 @pytest.mark.parametrize("is_merged", [False, True])
 @pytest.mark.parametrize("first", ["true", "echo head > log"])

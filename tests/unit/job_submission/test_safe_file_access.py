@@ -99,6 +99,7 @@ def find_direct_opens(tree: ast.AST, function: str = "") -> set[str]:
     return found
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: path.name)
 def test_module_opens_files_only_through_safe_helpers(path):
     assert find_direct_opens(ast.parse(path.read_text())) <= ALLOWED.get(path.name, set())

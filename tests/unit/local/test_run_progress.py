@@ -96,6 +96,7 @@ def test_table_fits_screen_and_keeps_running_task(count: int, max_rows: int, wid
     assert "active" in stream.getvalue()
 
 
+@pytest.mark.slow
 def test_map_item_is_explained_only_after_it_has_itself_been_blocked_for_a_while() -> None:
     harness = EventsHarness()
     run = harness.start_run({"first": call("absent.f"), "each": call("absent.f", for_each=[1])})
@@ -155,6 +156,7 @@ def test_quiet_display_shows_notices_but_not_waits(capsys: pytest.CaptureFixture
     assert tuple(capsys.readouterr()) == ("", "Started.\n")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("task", "reason"),
     [

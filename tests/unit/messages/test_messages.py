@@ -216,6 +216,7 @@ def test_every_message_kind_has_strategy() -> None:
     assert FIELDS.keys() == MESSAGE_TYPES.keys()
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("kind", sorted(FIELDS))
 def test_message_round_trips_and_ignores_unknown_fields(kind: str) -> None:

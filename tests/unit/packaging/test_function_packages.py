@@ -97,6 +97,7 @@ def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
     assert build(load()).digest == package.digest
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize(
     ("file", "old", "new", "changes"),

@@ -184,6 +184,7 @@ def test_options_become_fields() -> None:
     assert (tasks["add"]["cache"], tasks["add"].get("retries")) == (False, None)
 
 
+@pytest.mark.slow
 def test_workflow_options_become_fields() -> None:
     definition = load_python_workflow(examples.daily_sales).definition.definition
     assert definition["workflow"] == "daily_sales"
@@ -217,6 +218,7 @@ def test_options_have_the_names_of_the_yaml_fields() -> None:
     assert WorkflowOptions.__annotations__.keys() - workflow_fields == {"name", "logical_date", "inputs", "driver"}
 
 
+@pytest.mark.slow
 def test_yaml_values_mean_the_same_as_options() -> None:
     top = {"notify": {"on": ["late"], "to": "me@example.org"}, "max_parallel": 2}
     fields = {
@@ -229,6 +231,7 @@ def test_yaml_values_mean_the_same_as_options() -> None:
     assert record_calls(lambda: shell.options(**fields)("true"))["true"]["task"] == {"shell": "true", **fields}
 
 
+@pytest.mark.slow
 def test_parameters_come_from_the_signature() -> None:
     params = load_python_workflow(examples.typed_parameters).definition.params
     assert {name: (param.type, param.required, param.default, param.choices) for name, param in params.items()} == {
@@ -291,6 +294,7 @@ def test_invalid_call_raises_in_the_workflow_function(body: Callable[..., Any], 
         record_calls(body)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "options", "message"),
     [

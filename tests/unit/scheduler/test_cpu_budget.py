@@ -146,6 +146,7 @@ def test_expensive_workflow_delays_other_run_by_less_than_one_second(harness: Ha
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "task",
     [
@@ -299,6 +300,7 @@ def test_backlog_of_commands_does_not_delay_cancel_by_another_owner(harness: Har
     assert harness.cpu_until_end(run) < 1
 
 
+@pytest.mark.slow
 def test_many_schedules_of_one_owner_do_not_delay_another_owner(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -315,6 +317,7 @@ def test_many_schedules_of_one_owner_do_not_delay_another_owner(
     assert 0 < harness.cpu_s < 1
 
 
+@pytest.mark.slow
 def test_many_sources_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
     slow = {"filter": "'x' | upper == 'y'", "map": {"signal": "e"}}
     harness.client.apply({"sources": {f"s{n}": slow for n in range(15)}})
@@ -349,8 +352,7 @@ def test_long_event_processor_steps_delay_another_owner_only_once(harness: Harne
     assert harness.cpu_s > before_s
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [1, 12])
 def test_child_runs_finishing_together_neither_stall_tick_nor_fail(harness: Harness, names: int) -> None:
     repeat = {"until": "'x' | upper == 'X' or output.run == ''", "max": 2}

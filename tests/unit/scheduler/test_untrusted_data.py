@@ -140,6 +140,7 @@ def test_generated_tasks_can_use_only_secrets_named_by_workflow(
         assert f"does not reference {DB}" in (events_harness.get_task(run).message or "")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_inner", [False, True])
 @pytest.mark.parametrize(
     ("task", "description"),

@@ -45,8 +45,7 @@ def iter_decisions(mode: JoinMode, verdicts: Sequence[DependencyVerdict]) -> Ite
         yield decision
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", JoinMode)
 def test_every_combination_of_three_dependencies_matches_reference(mode: JoinMode) -> None:
     for needs in product(EDGES_READ, repeat=3):

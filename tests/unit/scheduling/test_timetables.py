@@ -35,6 +35,7 @@ def times(begins: str, until: str, **fields: Any) -> list[datetime]:
     return [*schedule(begins, until, **fields).timetable.iter_times(MIN_DATETIME)]
 
 
+@pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("zone", sample(sorted(list_timezone_names()), 10))
 def test_daily_cron_fires_365_times_per_year(zone: str) -> None:

@@ -273,6 +273,7 @@ def test_numpy_values_round_trip(store: ValueStore, limit: int) -> None:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [200, INLINE_BYTES])
 def test_pandas_values_round_trip(store: ValueStore, limit: int) -> None:
     pd = pytest.importorskip("pandas")

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[3]
 
 FORKS = """
@@ -21,6 +23,7 @@ sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
 
 
+@pytest.mark.slow
 def test_child_forked_while_tracer_lock_is_held_does_not_hang(tmp_path: Path) -> None:
     measured = {"COVERAGE_PROCESS_START": "pyproject.toml", "COVERAGE_FILE": str(tmp_path / "coverage")}
     subprocess.run([sys.executable, "-c", FORKS], cwd=ROOT, env=os.environ | measured, check=True)

@@ -59,6 +59,7 @@ def test_written_run_equals_run_executed_by_scheduler(harness: SchedulerHarness,
         assert written_row == executed_row
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("outcome", ["succeeded", "failed", "running"])
 def test_written_run_is_consistent(harness: SchedulerHarness, shape: Shape, outcome: Outcome) -> None:

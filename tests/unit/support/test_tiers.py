@@ -27,6 +27,7 @@ def run(pytester: pytest.Pytester, source: str, *arguments: str) -> pytest.RunRe
     return pytester.runpytest("-p", "tests.tiers", "--disable-plugin-autoload", *arguments)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("arguments", "selected"),
     [

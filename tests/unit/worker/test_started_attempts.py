@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from warrener.core.ids import AttemptRef, RunId
 from warrener.worker.attempt_manager import MAX_RECENT_ATTEMPTS, RECENT_ATTEMPT_TTL_S, RecentAttemptSet
 
 RUN = RunId("0" * 16)
 
 
+@pytest.mark.slow
 def test_most_recent_attempts_are_kept_and_older_ones_evicted() -> None:
     recent = RecentAttemptSet()
     for n in range(3 * MAX_RECENT_ATTEMPTS):

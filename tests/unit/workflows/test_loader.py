@@ -90,6 +90,7 @@ tasks:
     ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("text", "description"),
     [

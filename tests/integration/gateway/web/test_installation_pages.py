@@ -60,6 +60,7 @@ async def test_new_installation_explains_itself_and_its_example_runs(ui_server: 
     assert get_text(await fetch("/workflows"), "#workflow-hello .fill") == "Not deployed"
 
 
+@pytest.mark.slow
 async def test_overview_without_runs_shows_the_deployed_workflows(ui_server: UiServer):
     await ui_server.client.deploy(SCHEDULED, owner="ada")
     page = await ui_server.fetch("/")
@@ -68,6 +69,7 @@ async def test_overview_without_runs_shows_the_deployed_workflows(ui_server: UiS
     assert (await click(ui_server, page, "#workflow-report .button")).select("[name='param_texts.day']")
 
 
+@pytest.mark.slow
 async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiServer, monkeypatch: pytest.MonkeyPatch):
     client, fetch = ui_server.client, ui_server.fetch
     _, failed = await create_failed_run(client), await create_failed_run(client)
@@ -119,6 +121,7 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     assert get_text(page, "pre") == MARKUP
 
 
+@pytest.mark.slow
 async def test_pages_do_not_mistake_the_newest_unfinished_runs_for_all_of_them(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     gated = await create_gated_run(client)
@@ -134,6 +137,7 @@ async def test_pages_do_not_mistake_the_newest_unfinished_runs_for_all_of_them(u
     assert get_text(workflows, "#workflow-many .latest-run").endswith("35 active")
 
 
+@pytest.mark.slow
 async def test_targets_show_their_pauses_but_not_their_configuration(ui_server: UiServer):
     await ui_server.client.apply({"targets": {"hpc": {"max": {"cpus": 8}, "init": ["export KEY=hunter2"]}}})
     (await ui_server.http.post("/api/v1/targets/hpc/pause", json={"by": "ada", "reason": MARKUP})).raise_for_status()
@@ -143,6 +147,7 @@ async def test_targets_show_their_pauses_but_not_their_configuration(ui_server: 
     assert "hunter2" not in str(page)
 
 
+@pytest.mark.slow
 async def test_workflow_shows_its_schedule_and_previews_a_backfill(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     await client.deploy(SCHEDULED | {"description": "First"}, owner="ada")
@@ -177,6 +182,7 @@ async def test_workflow_shows_its_schedule_and_previews_a_backfill(ui_server: Ui
     assert not (await fetch("/workflows/report?view=backfills")).select("#workflow-view table")
 
 
+@pytest.mark.slow
 async def test_duration_chart_measures_only_runs_that_have_run(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     await client.deploy(SCHEDULED, owner="ada")
@@ -192,6 +198,7 @@ async def test_duration_chart_measures_only_runs_that_have_run(ui_server: UiServ
         assert list_texts(page, ".run-bars title")[0].startswith("Cancelled before it started")
 
 
+@pytest.mark.slow
 async def test_backfill_preview_warns_about_manual_runs_apart_from_its_times(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     await client.deploy(SCHEDULED | {"tasks": {"a": {"argv": ["true"]}}}, owner="ada")
@@ -204,6 +211,7 @@ async def test_backfill_preview_warns_about_manual_runs_apart_from_its_times(ui_
     assert "typically" not in get_text(await fetch("/workflows/report"), "#workflow-cards")
 
 
+@pytest.mark.slow
 async def test_dataset_shows_what_made_it_and_what_it_was_made_from(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     task = {"awaits": [{"dataset": "raw/monday"}], "argv": ["true"], "produces": ["clean/monday"]}
@@ -308,6 +316,7 @@ async def test_sample_alert_is_as_old_as_its_failure(sample: UiServer, sample_se
     assert run.accepted_at < alert.at < run.finished_at + timedelta(minutes=5)
 
 
+@pytest.mark.slow
 async def test_links_and_actions_stay_in_the_project_of_their_page(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     for project in ("default", "north"):

@@ -78,6 +78,7 @@ async def test_pages_have_no_foreign_data_and_no_forbidden_links(ui_server: UiSe
         assert (await ui_server.http.get(f"/workers?view={view}", headers=headers["ada"])).status_code == 403
 
 
+@pytest.mark.slow
 async def test_viewers_of_one_live_page_get_their_own_renders(ui_server: UiServer, headers: Headers) -> None:
     async def follow(user: str) -> AsyncIterator[str]:
         sent = headers[user] | {"Accept": "text/event-stream"}
@@ -113,6 +114,7 @@ async def test_viewers_of_one_live_page_get_their_own_renders(ui_server: UiServe
     assert "No runs yet" in (await ui_server.http.get("/live?page=/runs", headers=headers["sam"])).text
 
 
+@pytest.mark.slow
 async def test_workers_page_lists_pools_and_filters_by_them(ui_server: UiServer, headers: Headers) -> None:
     assert not (await ui_server.fetch("/workers")).select("[href*='view=pools']")
     (await ui_server.http.put("/api/v1/pools/lab", json={"projects": ["north"]})).raise_for_status()
@@ -123,6 +125,7 @@ async def test_workers_page_lists_pools_and_filters_by_them(ui_server: UiServer,
     assert not (await ui_server.fetch("/workers?pool=lab")).select("#worker-rows tr")
 
 
+@pytest.mark.slow
 async def test_pages_of_the_installation_keep_the_project_selected(ui_server: UiServer, headers: Headers) -> None:
     await fill_project(ui_server, "north", "ada")
     sections = ("/workers", "/queues", "/limits", "/alerts")
@@ -136,6 +139,7 @@ async def test_pages_of_the_installation_keep_the_project_selected(ui_server: Ui
     assert "/limits/disk?project=north" in seen
 
 
+@pytest.mark.slow
 async def test_one_person_sees_nothing_about_users(ui_server: UiServer) -> None:
     page = await ui_server.fetch("/")
     assert not page.select(".identity, [href^='/members'], [href^='/tokens'], [href^='/audit'], [href*='project']")

@@ -46,6 +46,7 @@ async def list_runs(server: UiServer, query: str) -> list[str]:
     return [str(box["value"]) for box in page.select("#runs [data-select-row]")]
 
 
+@pytest.mark.slow
 async def test_list_of_runs_filters_pages_and_previews(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     assert get_text(await fetch("/runs"), ".empty-title") == "No runs yet"
@@ -80,6 +81,7 @@ async def test_list_of_runs_filters_pages_and_previews(ui_server: UiServer):
     assert [(await client.get_status(run)).audit_log for run in (failed, gated)] == [[], []]
 
 
+@pytest.mark.slow
 async def test_lists_and_previews_say_what_each_run_is_for(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     older, failed = [await create_failed_run(client, params={"day": day}) for day in ("2026-03-03", "2026-03-04")]
@@ -116,6 +118,7 @@ async def test_lists_and_previews_say_what_each_run_is_for(ui_server: UiServer):
     assert list_texts(previews[1], ".fill")[0] == "Reruns its failed and cancelled tasks, and keeps 1 succeeded task"
 
 
+@pytest.mark.slow
 async def test_list_counts_the_task_that_publishes_files(ui_server: UiServer, tmp_path: Path):
     tasks = {"write": {"shell": "echo rows > rows.csv", "outputs": ["rows.csv"], "needs": ["review"]}}
     workflow = GATED | {"tasks": GATED["tasks"] | tasks, "publish": ["rows.csv"], "directory": str(tmp_path)}
@@ -125,6 +128,7 @@ async def test_list_counts_the_task_that_publishes_files(ui_server: UiServer, tm
     assert get_text(await ui_server.fetch(f"/runs/{run.id}"), "[href$='view=tasks'] .tab-count") == "3"
 
 
+@pytest.mark.slow
 async def test_preview_does_not_cancel_the_cleanup_of_a_cancelled_run(ui_server: UiServer):
     client, gated = ui_server.client, {"approve": True, "argv": ["true"]}
     run = await client.submit({"workflow": "tidy", "tasks": {"work": gated, "unlock": gated}, "finally": ["unlock"]})
@@ -136,6 +140,7 @@ async def test_preview_does_not_cancel_the_cleanup_of_a_cancelled_run(ui_server:
     assert "already being cancelled" in get_text(page, "#unaffected")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "selector"), [("/runs/{}", "#cancel form"), ("/runs/cancel?run={}", "#bulk")])
 async def test_outdated_cancel_form_does_not_stop_cleanup(ui_server: UiServer, path: str, selector: str):
     client, gated = ui_server.client, {"approve": True, "argv": ["true"]}
@@ -155,6 +160,7 @@ async def test_outdated_cancel_form_does_not_stop_cleanup(ui_server: UiServer, p
     assert (await client.get_task(run.id, "unlock")).state == "cancelled"
 
 
+@pytest.mark.slow
 async def test_pages_say_that_a_map_has_no_items(ui_server: UiServer):
     empty = {"for_each": "{{ params.days }}", "argv": ["true"]}
     params = {"days": {"type": "list", "default": []}}
@@ -218,6 +224,7 @@ async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: 
     assert "The column is optional." in get_text(await fetch(f"/runs/{run}?view=details"), "#audit-log")
 
 
+@pytest.mark.slow
 async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
     client, fetch, stored = ui_server.client, ui_server.fetch, f".values/{'d' * 64}"
     file = {"$type": "file", "value": {"$type": "stored", "value": "d" * 64, "format": "file", "name": "a.txt"}}
@@ -235,6 +242,7 @@ async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
     assert (await ui_server.http.get(get_link(await fetch(link), "#files a[download]"))).text == "rows\n"
 
 
+@pytest.mark.slow
 async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiServer, tmp_path: Path):
     client, fetch = ui_server.client, ui_server.fetch
     tasks = {
@@ -267,6 +275,7 @@ async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiSer
     assert len(report.select(".timeline-path .is-failed")) == 1
 
 
+@pytest.mark.slow
 async def test_waiting_runs_maps_and_child_runs(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     workflow = {
@@ -299,6 +308,7 @@ async def test_waiting_runs_maps_and_child_runs(ui_server: UiServer):
     assert "Wrong branch." in get_text(await fetch(f"/runs/{run}"), "#run-notices")
 
 
+@pytest.mark.slow
 async def test_unfinished_run_shows_a_failed_item_but_not_a_tolerated_failure(ui_server: UiServer):
     tasks = {
         "optional": {"argv": ["false"], "allow_failure": True},
@@ -350,6 +360,7 @@ async def test_pages_display_no_credentials_but_their_forms_use_the_true_values(
     assert (response.status_code, response.json()["problems"][0].partition(":")[0]) == (422, "params.day")
 
 
+@pytest.mark.slow
 async def test_new_run_copies_values_that_a_form_field_would_change(ui_server: UiServer):
     params = {"prefix": "", "newline": "\r\n", "day": "friday"}
     run = await ui_server.client.submit({**GATED, "params": dict.fromkeys(params, "default")}, params)
@@ -361,6 +372,7 @@ async def test_new_run_copies_values_that_a_form_field_would_change(ui_server: U
     assert started.params == {"prefix": "", "newline": "\r\n"}
 
 
+@pytest.mark.slow
 async def test_attempts_and_cache_hits(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     flaky = {"shell": "echo try {{ attempt }}; test {{ attempt }} = 2", "retries": {"count": 1, "delay": "0s"}}
@@ -381,6 +393,7 @@ async def test_attempts_and_cache_hits(ui_server: UiServer):
     assert (get_text(page, ".page-title .state"), get_link(page, "#task-facts a")) == ("Cached", f"/runs/{first}")
 
 
+@pytest.mark.slow
 async def test_pages_say_that_no_scheduler_is_running(ui_server: UiServer, monkeypatch: pytest.MonkeyPatch):
     run = await create_gated_run(ui_server.client)
     paths = ("/runs", f"/runs/{run}", build_task_path(run, "review"))
@@ -399,6 +412,7 @@ async def test_archived_run_shows_its_workflow_and_state(sample: UiServer, sampl
         assert (get_text(page, "h1"), get_text(page, ".page-title .state")) == ("daily-sales", "Failed")
 
 
+@pytest.mark.slow
 async def test_errors_are_pages_and_short_ids_redirect(ui_server: UiServer):
     run = await create_gated_run(ui_server.client)
     for path, status, text in (
@@ -445,6 +459,7 @@ def page_queries(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return statements
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "size"),
     [("map", 3_000), *(pytest.param(shape, 100_000, marks=pytest.mark.slow) for shape in ("map", "graph"))],
@@ -470,6 +485,7 @@ async def test_pages_do_not_grow_with_the_run(ui_server: UiServer, page_queries:
         assert 0 < large_queries <= small_queries + 2, view
 
 
+@pytest.mark.slow
 async def test_page_of_a_large_run_does_not_wait_for_its_first_timeline(
     ui_server: UiServer, monkeypatch: pytest.MonkeyPatch
 ):
@@ -488,6 +504,7 @@ async def test_page_of_a_large_run_does_not_wait_for_its_first_timeline(
         assert read.call_count == 1
 
 
+@pytest.mark.slow
 async def test_task_of_a_driver_offers_neither_rerun_nor_skip(ui_server: UiServer):
     client = ui_server.client
     run = (await client.submit({"workflow": "w", "tasks": {"program": {"driver": {}, "lease": "10m"}}})).id
@@ -500,6 +517,7 @@ async def test_task_of_a_driver_offers_neither_rerun_nor_skip(ui_server: UiServe
         assert "by starting program again" in (await client.explain_task(run, name)).explanation
 
 
+@pytest.mark.slow
 async def test_run_page_shows_its_pilots(ui_server: UiServer):
     run = await create_failed_run(ui_server.client)
     pilots = [PilotRow(run, "w", "8_0", MARKUP, 4, 1, 20, 80), PilotRow(run, "w", "7_10", "n1", 4, 9, 20, 40)]

@@ -25,6 +25,7 @@ def script(tmp_path):
         yield file
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("timeout_s", [None, 300])
 @pytest.mark.parametrize("reason", ["lease", "cancelled"])
 async def test_blocked_command_is_stopped_and_never_runs(target, job, script, tmp_path, reason, timeout_s):  # noqa: PLR0917

@@ -21,6 +21,7 @@ from warrener.targets.local import LocalTarget
 from warrener_plugins.testing.targets import REF, get_deadline_s, read_output, shell, start_job, wait_for_end
 
 
+@pytest.mark.slow
 async def test_output_flood_neither_hangs_nor_fills_disk(target, job):
     started = await start_job(target, job("yes", "a flood of words", timeout_s=1.0, max_log_bytes=100_000))
     ended = await wait_for_end(target, started)
@@ -146,6 +147,7 @@ CORRUPT_CONTENTS = (
 )  # fmt: skip
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("end", CORRUPT_CONTENTS, ids=lambda end: end[:30])
 async def test_corrupt_result_file_marks_job_lost(tmp_path, end):
     target = LocalTarget(tmp_path / "attempts")

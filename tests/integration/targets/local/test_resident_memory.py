@@ -27,7 +27,7 @@ def make_job(worker, code, sleep_s):
     return worker.make_assignment(f'{sys.executable} -c "{program}" || true', resources={"memory": "100MiB"})
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("case", WITHIN_100_MIB)
 async def test_job_within_its_memory_succeeds(case, tmp_path):
     worker = JobExecutorHarness(tmp_path)
@@ -35,6 +35,7 @@ async def test_job_within_its_memory_succeeds(case, tmp_path):
     assert worker.output["stderr"] == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ABOVE_100_MIB)
 async def test_job_above_its_memory_fails_with_oom(case, tmp_path):
     worker = JobExecutorHarness(tmp_path)

@@ -83,6 +83,7 @@ async def test_runner_that_has_seen_secrets_exits(target, job, run):
     assert not is_alive(get_runner_pid(target, await run(job("true", secrets={"PASSWORD": "canary"}))))
 
 
+@pytest.mark.slow
 async def test_usage_covers_only_own_job(target, job, run):
     large = await run(job(*python("import time; data = b'x' * 2**27\nwhile time.process_time() < 0.3: pass")))
     small = await run(job("true"))
@@ -174,6 +175,7 @@ async def test_runners_exit_without_worker_once_they_are_idle(target, job, start
     assert attempt_dir.read_exit_status(target.get_attempt_dir(busy.ref)).exit_code == 0
 
 
+@pytest.mark.slow
 async def test_sockets_of_exited_idle_runners_are_closed(target, job, start, run, tmp_path):
     *burst, last = [await start(job(*shell(f"until [ -e go{n} ]; do sleep 0.02; done"))) for n in range(6)]
     for n, started in enumerate([*burst, last]):

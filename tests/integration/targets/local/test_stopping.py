@@ -43,6 +43,7 @@ class TestStops:
         assert (await wait_for_end(target, started)).stop_reason == "lease"
         assert find_pids_with_env(str(output_file(target, started))) == []
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("is_extended", "end", "text"), [(True, (0, None), "done\n"), (False, (-9, "revoked"), "")]
     )

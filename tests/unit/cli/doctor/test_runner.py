@@ -31,6 +31,7 @@ def read_findings(capsys: pytest.CaptureFixture[str]) -> dict[str, dict[str, str
     return {(one := json.loads(line))["subject"]: one for line in capsys.readouterr().out.splitlines()}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("broker", ["amqp://", "amqp://hare:sesame@rabbit:99999/", "rabbit:5672"])
 @pytest.mark.parametrize("store", ["postgresql//hare:sesame@db", "postgresql://hare:sesame@db:x/warrener", "db"])
 @pytest.mark.usefixtures("home")

@@ -55,7 +55,7 @@ def test_task_without_dependencies_is_drawn_as_root() -> None:
     assert render_graph("abc", "ab") == "○ a\n● b\n○ c"
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_graph_is_truncated_where_it_becomes_too_wide() -> None:
     chains = [(f"{kind}{n}", f"{after}{n}") for n in range(20_000) for kind, after in ("bc", "cd")]
     edges = [("a", f"b{n}") for n in range(20_000)] + chains

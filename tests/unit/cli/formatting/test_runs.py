@@ -123,6 +123,7 @@ def test_headline_counts_tasks_as_the_list_of_runs_does(capsys: pytest.CaptureFi
     assert capsys.readouterr().out.splitlines()[0].endswith("failed  3/6 tasks done")
 
 
+@pytest.mark.slow
 def test_small_frame_is_shown_as_table(capsys: pytest.CaptureFixture[str]) -> None:
     frame = pytest.importorskip("pandas").DataFrame({"cat": ["fruit", "veg"], "revenue": [130.0, 24.0]})
     print_task(TaskDetailView(**TASK.model_dump(), run=RUN.id, output=Encoder(ConstantStore()).encode(frame)))

@@ -91,6 +91,7 @@ async def test_unsafe_names_and_special_files_are_rejected(seen: DirectoryEntry,
     assert failed.value.cause is FailureCause.REJECTED
 
 
+@pytest.mark.slow
 async def test_listing_stops_at_limits_on_entries_and_depth() -> None:
     async def many(_path: str, maximum: int) -> Sequence[DirectoryEntry]:
         return [DirectoryEntry(f"f{number}", "file", 1, 0) for number in range(maximum)]

@@ -24,6 +24,7 @@ INNER = {"workflows": {"inner": {"tasks": {"x": call()}}}}
 DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("tasks", "top", "description"),
     [

@@ -70,6 +70,7 @@ def test_wait_reason_of_a_queued_run_refers_to_the_run_that_holds_its_key(harnes
     assert (reason.task, list_references(reason)) == ("", [("run", first)])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("fields", "summary"),
     [

@@ -48,7 +48,7 @@ class Cluster:
         return self.client.get_task(self.run, "a")
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("loses_contact", [False, True])
 def test_all_views_follow_any_change_of_phase(loses_contact: bool) -> None:
     cluster = Cluster()
@@ -66,6 +66,7 @@ def test_all_views_follow_any_change_of_phase(loses_contact: bool) -> None:
         assert ("has been running" in cluster.client.explain_task(cluster.run, "a").explanation) == (phase == "running")
 
 
+@pytest.mark.slow
 def test_no_timeout_ends_a_queued_job_and_its_wait_is_not_run_time() -> None:
     cluster = Cluster(timeout="1m", start_timeout="1m")
     for beat in range(100):
@@ -88,6 +89,7 @@ def test_map_is_queued_while_its_items_are(capsys: pytest.CaptureFixture[str]) -
     assert capsys.readouterr().out.count("○ queued") == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cause", ["lost", "exit"])
 @pytest.mark.parametrize("reason", ["", "Slurm takes no job now"])
 def test_earlier_attempt_keeps_its_job_but_not_its_wait(cause: str, reason: str, capsys) -> None:
@@ -107,6 +109,7 @@ def test_job_that_is_cancelled_in_the_queue_never_started() -> None:
     assert (cluster.task.state, cluster.task.job_id, cluster.task.started_at) == ("cancelled", "7_0", None)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_failed", [False, True])
 @pytest.mark.parametrize("reason", [REASON, REASON[-95:].strip()], ids=["long", "short"])
 def test_remedy_is_never_cut_off(has_failed: bool, reason: str, capsys, monkeypatch) -> None:

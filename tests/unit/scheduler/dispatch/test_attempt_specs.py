@@ -29,6 +29,7 @@ def submit(harness: SchedulerHarness, **grow: object) -> RunId:
     return harness.submit({"a": job(timeout="1m", retries={"count": 9, "delay": 0, "grow": grow})})
 
 
+@pytest.mark.slow
 def test_timeout_grows_only_after_timeout_failure(harness: SchedulerHarness, worker: FakeWorker) -> None:
     submit(harness, timeout="2x")
     causes = [FailureCause.TIMEOUT, FailureCause.EXIT, FailureCause.TIMEOUT, FailureCause.ERROR]

@@ -24,8 +24,7 @@ def cluster() -> ClusterHarness:
     return found
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("when_full", "expected_states"),
     [("queue", "sss"), ("replace_waiting", "scs"), ("cancel_running", "ccs")],
@@ -51,6 +50,7 @@ def test_reject_policy_rejects_extra_run_only_for_same_key(cluster: ClusterHarne
     assert "concurrency.key" in submit(cluster, "reject", key="").problems[0]
 
 
+@pytest.mark.slow
 def test_cancel_running_policy_does_not_cancel_runs_of_other_owners(cluster: ClusterHarness) -> None:
     runs = [submit(cluster, "cancel_running", owner).run for owner in ("ada", "bob", "eve")]
     cluster.run_for(50)

@@ -18,7 +18,7 @@ from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.limits import get_policy
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_every_priority_gets_minimum_share_of_starts_under_urgent_load() -> None:
     cluster = ClusterHarness()
     runs = {cluster.submit(sleep_jobs(700 if level == 9 else 50, 1), priority=level): level for level in range(10)}
@@ -62,8 +62,7 @@ def test_owners_get_their_shares_regardless_of_task_duration(schedulers: int, ru
     assert get_usage_shares(cluster) == pytest.approx({"ada": 3 / 6, "bob": 2 / 6, "eve": 1 / 6}, rel=0.03)
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("was_paused", [False, True])
 def test_owner_accumulates_no_credit_while_idle_or_paused(was_paused: bool) -> None:
     cluster = ClusterHarness(shares={})
@@ -92,6 +91,7 @@ def test_huge_estimate_of_one_owner_is_not_charged_to_next_owner() -> None:
     assert get_usage_shares(cluster)["ada"] > 0.4
 
 
+@pytest.mark.slow
 def test_new_owner_does_not_inherit_credit_of_owner_blocked_by_limit() -> None:
     cluster = ClusterHarness(shares={})
     cluster.set_limit("tape", 1)
@@ -103,6 +103,7 @@ def test_new_owner_does_not_inherit_credit_of_owner_blocked_by_limit() -> None:
     assert get_usage_shares(cluster, cluster.now_s - 12)["bob"] > 0.3
 
 
+@pytest.mark.slow
 def test_shares_apply_to_tasks_queued_before_they_were_configured() -> None:
     cluster = ClusterHarness()
     cluster.submit(sleep_jobs(1500, 1), "ada")
@@ -114,8 +115,7 @@ def test_shares_apply_to_tasks_queued_before_they_were_configured() -> None:
     cluster.first_scheduler.check_invariants()
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sample(range(100), 4))
 def test_urgent_tasks_start_in_reserved_slots_and_excess_tasks_expire(seed: int) -> None:
     cluster = ClusterHarness(
@@ -185,8 +185,7 @@ def test_lent_slots_are_used_by_other_classes_and_returned_as_tasks_finish() -> 
     assert len(cluster.list_starts(batch)) == 2
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("paused", ["workflow=w", "owner=me", "class=batch", "limit=tape"])
 def test_paused_tasks_do_not_block_others_and_do_not_expire(paused: str) -> None:
     cluster, (what, name) = ClusterHarness(), paused.split("=")

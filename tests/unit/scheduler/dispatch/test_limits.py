@@ -151,6 +151,7 @@ def test_task_waiting_for_retry_releases_its_limit(harness: SchedulerHarness, wo
     assert harness.get_states(retrying_run)["a"] is TaskState.WAITING
 
 
+@pytest.mark.slow
 def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
@@ -165,6 +166,7 @@ def test_many_ready_queues_are_loaded_over_several_ticks_after_restart(
     assert left[-1] == 0
 
 
+@pytest.mark.slow
 def test_workflow_with_too_many_ready_queues_is_rejected() -> None:
     tasks = {f"a{n}": job(limits=[{"name": "licence", "units": n + 1}]) for n in range(1_001)}
     with pytest.raises(InvalidWorkflowError, match="more than 1,000 different combinations"):

@@ -36,6 +36,7 @@ def cluster() -> Iterator[ClusterHarness]:
     found.first_scheduler.check_invariants()
 
 
+@pytest.mark.slow
 def test_tasks_waiting_for_full_workers_do_not_block_others(cluster: ClusterHarness) -> None:
     constrained = cluster.submit(sleep_jobs(1200, 99, requires="version(cuda) >= version('12.4')"))
     plain = cluster.submit(sleep_jobs(4, 99))
@@ -43,6 +44,7 @@ def test_tasks_waiting_for_full_workers_do_not_block_others(cluster: ClusterHarn
     assert (workers(cluster, constrained), workers(cluster, plain)) == ({"gpu": 4}, {"cpu": 4})
 
 
+@pytest.mark.slow
 def test_tasks_waiting_for_site_of_their_run_do_not_block_others() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("e", 1, site="east")
@@ -155,6 +157,7 @@ def test_task_waits_limited_time_for_preferred_worker(cluster: ClusterHarness) -
     assert workers(cluster, run) == {"gpu": 4, "cpu": 2}
 
 
+@pytest.mark.slow
 def test_spread_limits_tasks_of_each_run_per_rack(cluster: ClusterHarness) -> None:
     runs = [cluster.submit(sleep_jobs(300, 99, spread={"by": "rack", "max": maximum})) for maximum in (1, 1, 2)]
     cluster.run_for(5)
@@ -206,6 +209,7 @@ def test_least_loaded_of_equal_hosts_is_chosen_first() -> None:
     assert workers(cluster, run) == {"b": 4}
 
 
+@pytest.mark.slow
 def test_worker_speed_is_measured_and_can_be_required(cluster: ClusterHarness) -> None:
     cluster.slowness["gpu"] = 3
     cluster.submit({"each": sleep_job(2, for_each=[*range(100)])})

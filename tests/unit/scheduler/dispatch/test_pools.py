@@ -64,7 +64,7 @@ def test_revoking_a_pool_gives_no_project_to_another(lists: dict[str, tuple[str,
     assert revoked not in [after.get_user_pool(user, "service") for user in (f"pool.{revoked}.1", "service")]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_every_task_runs_once_in_a_pool_of_its_project(seed: int) -> None:
     rng = Random(seed)
@@ -145,6 +145,7 @@ def schedule_beside(disturb: Callable[[ClusterHarness], object]) -> list[tuple[s
     return [(start.dispatch.task_name, start.dispatch.attempt, start.at_s) for start in cluster.list_starts(run)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "disturb",
     [

@@ -61,7 +61,7 @@ def test_task_acquires_two_limits_that_are_never_free_simultaneously(cluster: Cl
     assert cluster.list_starts(both)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_large_task_acquires_slots_and_busy_limit_simultaneously(cluster: ClusterHarness) -> None:
     cluster.apply_policy(starvation_timeout="5s")
     cluster.add_worker("b", 1)
@@ -72,6 +72,7 @@ def test_large_task_acquires_slots_and_busy_limit_simultaneously(cluster: Cluste
     assert cluster.list_starts(heavy)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("heavy", "extra_limits", "is_reserved"),
     [({}, [], True), ({"requires": "nowhere"}, [], False), ({"priority": 0}, [], False), ({}, ["writer:x"], False)],
@@ -89,8 +90,7 @@ def test_limit_is_not_reserved_needlessly(
     assert (len(cluster.list_starts(light)) < 9) == is_reserved
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_rate_limit_allows_burst_then_steady_rate(schedulers: int) -> None:
     cluster = ClusterHarness(schedulers)
@@ -176,8 +176,7 @@ class LimitFaultScenario:
         )
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_LIMITS", "200"))), case_count(20)))
 def test_no_limit_is_exceeded_or_leaked_under_random_faults(seed: int) -> None:
     scenario = LimitFaultScenario(seed)

@@ -36,6 +36,7 @@ def make_busy_cluster(seed: int = 1, schedulers: int = 1, *, timeouts: bool = Tr
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sample(range(100), case_count(5)))
 def test_largest_task_starts_within_stated_bound(seed: int) -> None:
     cluster = make_busy_cluster(seed)
@@ -47,8 +48,7 @@ def test_largest_task_starts_within_stated_bound(seed: int) -> None:
     assert cluster.list_starts(heavy)[0].at_s <= bound_s
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_large_tasks_start_without_time_estimates_while_small_tasks_continue(schedulers: int) -> None:
     cluster = make_busy_cluster(schedulers=schedulers, timeouts=False)

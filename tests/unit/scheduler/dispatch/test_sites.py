@@ -98,7 +98,7 @@ def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
     assert harness.get_run(run).location == SiteLocation(site, site)
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("site", ["west", "misspelt"])
 def test_tasks_waiting_for_their_site_do_not_block_others(harness: SchedulerHarness, site: str) -> None:
     east, west = add_site_worker(harness, "east"), add_site_worker(harness, "west")
@@ -142,7 +142,7 @@ def test_worker_message_for_lost_attempt_is_recorded(harness: SchedulerHarness) 
     ]
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_demand_lists_only_sites_with_most_work(harness: SchedulerHarness) -> None:
     for part in "ab":
         harness.submit({f"t{n}": job(site=f"{part}{n}") for n in range(600)} | {"real": job(site="west")})

@@ -210,6 +210,7 @@ def list_consumed_announcements(events_harness: EventsHarness) -> list[str]:
     return [" ".join("{dataset}/{partition}".format(**item) for item in got) for got in runs]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("old", "new", "runs"),
     [

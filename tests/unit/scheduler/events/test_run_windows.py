@@ -248,7 +248,7 @@ def test_missing_history_is_tolerated_by_default_only_for_own_workflow(
     )
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", ["none", "kept", "changed"])
 def test_retention_does_not_change_window_results(events_harness: EventsHarness, schedule: str) -> None:
     if schedule != "none":
@@ -306,7 +306,7 @@ def test_purged_outcome_satisfies_no_window(events_harness: EventsHarness, monke
     )
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("runs", ["TODAY-3..TODAY-1", "LAST_RUN-2..LAST_RUN"])
 @pytest.mark.parametrize("how", ["failed", "force"])
 def test_window_waits_for_backfill_that_repairs_it(events_harness: EventsHarness, how: str, runs: str) -> None:

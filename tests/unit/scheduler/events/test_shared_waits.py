@@ -86,6 +86,7 @@ def test_one_wakeup_serves_all_tasks_of_a_run(events_harness: EventsHarness) -> 
     assert [count_ready(events_harness, run) for run in runs] == [30, 30]
 
 
+@pytest.mark.slow
 def test_partly_applied_wakeup_survives_crashes() -> None:
     readings, step_s = itertools.count(), 0.0
     harness = EventsHarness(cpu_clock=lambda: next(readings) * step_s)

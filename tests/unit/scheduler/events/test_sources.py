@@ -23,6 +23,7 @@ def ingest_and_get_outcomes(events_harness: EventsHarness, *bodies: str) -> list
     ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("body", "description"),
     [

@@ -178,6 +178,7 @@ def test_lineage_records_producing_run_and_source_versions(events_harness: Event
     ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("output", [None, {"day": "../x"}, {"day": "*"}, {"day": "\0"}, {"day": "x" * 300}])
 def test_invalid_produced_dataset_name_fails_task_and_announces_nothing(
     events_harness: EventsHarness, output: Any
@@ -265,7 +266,7 @@ def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_
     )
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [2, 3])
 def test_cycle_that_deployment_cannot_see_stops_with_an_alert(events_harness: EventsHarness, length: int) -> None:
     for n in range(length):

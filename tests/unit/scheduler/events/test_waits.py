@@ -41,6 +41,7 @@ def test_dataset_retracted_during_wait_is_awaited_again(events_harness: EventsHa
     assert events_harness.get_task(run).state == "dispatched"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("awaits", "got"),
     [
@@ -98,6 +99,7 @@ def test_file_counts_once_stable_and_waiting_tasks_share_sensor_checks(events_ha
     assert {dispatch.run for dispatch in events_harness.dispatches} == {*runs}
 
 
+@pytest.mark.slow
 def test_unreachable_host_opens_circuit_but_missing_file_does_not(
     events_harness: EventsHarness,
 ) -> None:
@@ -167,6 +169,7 @@ def test_call_cannot_delay_cancel_by_posing_as_external_job(events_harness: Even
     assert (events_harness.get_run(run).state, events_harness.answer_sensor_checks("running")) == ("cancelled", [])
 
 
+@pytest.mark.slow
 def test_open_circuit_allows_one_probe_and_uses_no_retries(events_harness: EventsHarness) -> None:
     runs, probes = [events_harness.start_run({"a": call()}) for _ in range(5)], []
     events_harness.finish_attempts(cause="target_down", message="503")
@@ -188,6 +191,7 @@ def test_open_circuit_allows_one_probe_and_uses_no_retries(events_harness: Event
     assert [resolved for _, resolved in events_harness.list_alerts("circuit-open")] == [False, True]
 
 
+@pytest.mark.slow
 def test_task_eventually_fails_if_only_it_reports_target_down(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call()})
     for _ in range(10):

@@ -193,6 +193,7 @@ def lost_row(n: int) -> TaskRow:
     )
 
 
+@pytest.mark.slow
 def test_repeated_state_reloads_do_not_postpone_dispatch_timeout_forever(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a"))
     run = harness.submit({"t": call()})

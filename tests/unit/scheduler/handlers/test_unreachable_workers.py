@@ -166,6 +166,7 @@ def simulate_broker_outage(harness: SchedulerHarness, monkeypatch: pytest.Monkey
         advance_with_heartbeats(harness, seconds)
 
 
+@pytest.mark.slow
 def test_job_that_finishes_during_long_broker_outage_is_not_repeated(
     harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:

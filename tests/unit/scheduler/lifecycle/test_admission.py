@@ -159,6 +159,7 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("overlap", "maximum", "active"), [({}, 2, 2), ({}, 1, 1), ({"overlap": "queue"}, 2, 1), ({"overlap": 3}, 2, 2)]
 )
@@ -174,6 +175,7 @@ def test_concurrency_is_the_default_of_overlap(overlap: dict[str, Any], maximum:
     assert ("set `overlap`" in why(events_harness, last)) == (overlap != {"overlap": 3})
 
 
+@pytest.mark.slow
 def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
     events_harness = EventsHarness()
     events_harness.deploy_workflow("w", {"a": call(retries=0)}, schedule="@hourly")
@@ -202,6 +204,7 @@ def test_backfill_waits_for_concurrency_key_regardless_of_when_full(when_full: s
     assert_one_at_a_time(events_harness, [first, *(fire.run for fire in events_harness.list_occurrences()[:3])])
 
 
+@pytest.mark.slow
 def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
     events_harness = EventsHarness()
     events_harness.deploy_workflow("w", {"a": call(retries=0)}, on={"datasets": ["d"], "consume": "latest"})
@@ -369,6 +372,7 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
     assert '"p":1' in events_harness.get_task(third).spec
 
 
+@pytest.mark.slow
 def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
     cluster = ClusterHarness(2)
     cluster.add_worker("worker", 10)

@@ -80,6 +80,7 @@ def test_amount_that_failed_is_not_requested_again_if_the_peak_was_missed() -> N
     assert machine.run(3000, measured_mib=10) == [4096]
 
 
+@pytest.mark.slow
 def test_old_peak_is_forgotten() -> None:
     machine = Machine()
     machine.run(800)
@@ -89,6 +90,7 @@ def test_old_peak_is_forgotten() -> None:
     assert machine.run(100) == [256]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("machine_mib", "retry", "requests"),
     [

@@ -27,6 +27,7 @@ def with_teardown(form: str) -> dict[str, Any]:
     return {"tasks": {"up": call(), "down": down}, "finally": ["down"]}
 
 
+@pytest.mark.sampled
 @each_form
 def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(form: str) -> None:
     driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
@@ -39,6 +40,7 @@ def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(form:
     assert driver.harness.get_states(driver.run)["down"] is TaskState.SUCCEEDED
 
 
+@pytest.mark.sampled
 @each_form
 def test_second_operator_cancel_stops_teardown(form: str) -> None:
     driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
@@ -70,6 +72,7 @@ def test_retry_resets_count_of_operator_cancels() -> None:
     assert driver.finish() == ["down"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_started", [True, False])
 @pytest.mark.parametrize("cause", ["timeout", "fail_fast", "timeout and cancel"])
 def test_child_run_finishes_its_teardown_however_it_is_stopped(has_started: bool, cause: str) -> None:

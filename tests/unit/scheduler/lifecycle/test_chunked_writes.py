@@ -251,6 +251,7 @@ def test_run_can_be_cancelled_while_being_reopened_in_chunks(
     assert (harness.get_run(run).state, harness.get_run(run).is_reopening) == (RunState.CANCELLED, False)
 
 
+@pytest.mark.slow
 def test_retention_does_not_delete_run_being_reopened_in_chunks(
     harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -77,6 +77,7 @@ def test_expired_lease_lets_only_started_tasks_finish() -> None:
     assert run.state == "failed"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("outage_s", [17, 21, 28, 35, 3_600])
 def test_program_can_renew_its_lease_after_an_outage_of_any_length(outage_s: int) -> None:
     run = RunDriver(DRIVER)

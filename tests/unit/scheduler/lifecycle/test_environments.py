@@ -230,6 +230,7 @@ def test_cancelled_rebuild_does_not_discard_finished_jobs(harness: EventsHarness
     assert harness.get_run(run).state == "succeeded"
 
 
+@pytest.mark.slow
 def test_software_is_pinned_only_while_the_run_keeps_results_of_it(harness: EventsHarness) -> None:
     run = harness.start_run({"a": JOB, "b": JOB})
     (builder,) = finish(harness, "env", output=BUILT)
@@ -310,6 +311,7 @@ def test_start_timeout_limits_the_wait_for_a_build_that_does_not_start(events_ha
     assert harness.get_run(run).state == "failed"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("site", ["east", "west"])
 @pytest.mark.parametrize("requires", ["site == '{}'", "rack == '{}'"])
 @pytest.mark.parametrize("has_software", [True, False])

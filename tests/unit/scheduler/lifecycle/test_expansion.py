@@ -47,6 +47,7 @@ def finish(harness: SchedulerHarness, worker: FakeWorker, run: RunId) -> None:
     raise AssertionError("the run does not end")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("crashes", [(), (1,), (2, 3), (5,)])
 def test_large_run_is_written_in_chunks_without_duplicates(harness: SchedulerHarness, crashes: tuple[int, ...]) -> None:
     worker = FakeWorker("a", slots=100)
@@ -140,6 +141,7 @@ def test_small_run_does_not_wait_for_large_run(harness: SchedulerHarness) -> Non
     assert harness.dispatches[-1].run == small
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("after", [0, 1, 3, 20])
 def test_large_run_can_be_cancelled_at_any_point_of_expansion(harness: SchedulerHarness, after: int) -> None:
     worker = FakeWorker("a", slots=2)

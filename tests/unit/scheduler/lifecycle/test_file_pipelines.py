@@ -176,6 +176,7 @@ def test_glob_with_several_variables_is_followed_and_its_reader_is_hidden(pipeli
     assert pipeline.harness.last_dispatch("b[B,1]").body["produced"] == ["a/B-1"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ['it\'s "x"', "a]b", "{{ params.p }}", "x" * 250])
 def test_odd_file_name_is_data_and_falls_back_to_the_index(pipeline: Pipeline, name: str) -> None:
     pipeline.add_files(f"{name}.fq")
@@ -185,6 +186,7 @@ def test_odd_file_name_is_data_and_falls_back_to_the_index(pipeline: Pipeline, n
     assert pipeline.harness.last_dispatch("b[0]").body["inputs"] == [f"a/{name}"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("glob", "name", "message"), [
     (GLOB, "x.txt", "no file matches data/{s}.fq in DIRECTORY"), ("dta/*.fq", "x.fq", "did you mean 'data'?"),
     (GLOB, "a*.fq", "contains *"), (GLOB, "a\nb.fq", "line break"), (GLOB, os.fsdecode(b"\xff.fq"), "not valid UTF-8"),

@@ -90,6 +90,7 @@ def test_parent_task_fails_if_its_child_run_cannot_be_resumed(
     assert (harness.get_run(run).state, harness.get_task(run).attempt) == (RunState.FAILED, 2)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("output", "description"),
     [

@@ -67,6 +67,7 @@ def settings_of(row: TaskRow) -> tuple[Any, ...]:
     return policy, row.limits, row.site, row.priority, row.slots, row.deadline_at
 
 
+@pytest.mark.slow
 def test_all_defaults_apply_to_child_tasks_as_to_parent_tasks() -> None:
     assert SETTINGS.keys() == {field.alias or name for name, field in TaskDefaultsSpec.model_fields.items()}
     own = {"limits": [], "slots": 1, "retries": 5}

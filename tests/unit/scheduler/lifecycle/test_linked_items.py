@@ -121,8 +121,7 @@ class PipelineDriver(RunDriver):
         raise AssertionError(f"the run does not end: {self.harness.get_states(self.run)}")
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("case", range(case_count(20)))
 def test_failure_stops_exactly_the_jobs_that_need_it(case: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(f"{SEED} {case}")

@@ -109,6 +109,7 @@ def reading(harness: SchedulerHarness, call_worker: FakeWorker, tmp_path: Path) 
     return MapReaderRun(harness, call_worker, tmp_path)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("fields", "text", "items"),
     [

@@ -59,6 +59,7 @@ def test_map_over_empty_list_succeeds(harness: SchedulerHarness, call_worker: Fa
     assert harness.get_states(run)["each"] is TaskState.SUCCEEDED
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("each", "state"),
     [({"when": "item > 9"}, "skipped"), ({"args": {"x": "{{ 1 / item }}"}}, "failed")],

@@ -55,6 +55,7 @@ def send(harness: SchedulerHarness, run: RunId, action: CommandAction, actor: st
     settle(harness)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.usefixtures("call_worker")
 def test_only_maintainers_exceed_the_maximum_priority(

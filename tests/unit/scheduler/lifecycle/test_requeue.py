@@ -57,6 +57,7 @@ def wait_for_backoff(harness: SchedulerHarness, worker: FakeWorker, run: RunId) 
         harness.deliver(worker.heartbeat())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", [report_lost_attempt, grant_too_late, lose_queue, never_claim])
 def test_repeated_requeues_back_off_and_eventually_fail_task(
     harness: SchedulerHarness,
@@ -118,6 +119,7 @@ def assert_expired(harness: SchedulerHarness, run: RunId) -> None:
     assert AlertKind.START_TIMEOUT in {alert.kind for alert in harness.alerts}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("task", [job(start_timeout="3s"), job(start_timeout="3s", slots=2), call(start_timeout="3s")])
 @pytest.mark.parametrize("first", ["claim", "timer", "restart"])
 def test_dispatched_task_expires_at_start_timeout(harness: SchedulerHarness, task: dict[str, Any], first: str) -> None:

@@ -34,6 +34,7 @@ class StoppableRun:
         return sorted(dispatch.task_name for dispatch in self.harness.list_in_flight())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize("shape", ["plain", "teardown", "inner"])
 def test_run_never_appears_finished_while_its_tasks_stop(shape: str, crashes: bool) -> None:

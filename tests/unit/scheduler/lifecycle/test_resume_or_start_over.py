@@ -39,6 +39,7 @@ def run_again(driver: RunDriver, command: str) -> bool:
     return resumes
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", COMMANDS)
 def test_child_run_is_resumed_only_by_retry(command: str) -> None:
     tasks = {"source": call(), "work": {"workflow": "inner", "needs": ["source"]}}
@@ -49,6 +50,7 @@ def test_child_run_is_resumed_only_by_retry(command: str) -> None:
     assert (driver.finish(), driver.state) == (["check"] if resumes else ["load", "check"], RunState.SUCCEEDED)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", COMMANDS)
 def test_checkpoint_and_progress_are_passed_only_to_retry(command: str) -> None:
     driver = RunDriver({"source": call(), "work": call(needs=["source"], retries={"count": 1, "delay": "1s"})})
@@ -69,6 +71,7 @@ def test_checkpoint_and_progress_are_passed_only_to_retry(command: str) -> None:
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("command", ["rerun", "rerun --from source", "rerun --from work", "rerun --only work"])
 def test_map_keeps_finished_items_only_on_retry(command: str) -> None:
     driver = RunDriver({"source": call(), "work": call(needs=["source"], for_each=[0, 1])})

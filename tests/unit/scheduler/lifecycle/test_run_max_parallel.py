@@ -17,6 +17,7 @@ SHAPES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_limit_covers_all_tasks_and_can_be_changed(shape: str, is_cancelled: bool) -> None:

@@ -139,6 +139,7 @@ def test_abort_is_cleared_when_ordinary_task_is_rerun(harness: SchedulerHarness,
     assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
 @pytest.mark.parametrize("more", [{"repeat": {"max": 3}}, {"generates_tasks": True}], ids=["loop", "unfit-output"])
 def test_abort_persists_regardless_of_how_its_task_finishes(

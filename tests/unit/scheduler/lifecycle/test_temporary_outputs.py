@@ -129,6 +129,7 @@ RESULTS = ["sorted/A", "sorted/B", "stats/A", "stats/B"]
 EDITED = {"argv": ["step", "2"]}
 
 
+@pytest.mark.slow
 def test_an_item_is_deleted_after_its_own_readers_and_nothing_runs_again(harness: Pipelines) -> None:
     harness.begin(chain())
     while attempts := [attempt for attempt in harness.list_in_flight() if attempt.task_name != "stats[B]"]:
@@ -142,6 +143,7 @@ def test_an_item_is_deleted_after_its_own_readers_and_nothing_runs_again(harness
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
+@pytest.mark.slow
 def test_a_chain_is_recreated_once_for_two_readers_and_is_reported(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     edited = chain(sort=EDITED, stats=EDITED)
@@ -160,6 +162,7 @@ def test_a_chain_is_recreated_once_for_two_readers_and_is_reported(harness: Pipe
     assert harness.begin(edited).complete() == []
 
 
+@pytest.mark.slow
 def test_files_are_recreated_once_for_a_later_job_that_only_names_them(harness: Pipelines) -> None:
     late = step([], "late", needs=["sort", "stats"], argv=["cat", "mapped/A", "mapped/B"], cache=False)
     harness.begin(chain(late=late))
@@ -168,6 +171,7 @@ def test_files_are_recreated_once_for_a_later_job_that_only_names_them(harness: 
     assert harness.complete() == ["align[A]", "align[B]", "late", "trim[A]", "trim[B]"]
 
 
+@pytest.mark.slow
 def test_only_the_item_that_a_new_task_reads_is_recreated(harness: Pipelines) -> None:
     harness.begin(chain()).complete()
     tasks = chain(peek=step(["mapped/B"], "peek"))
@@ -176,7 +180,7 @@ def test_only_the_item_that_a_new_task_reads_is_recreated(harness: Pipelines) ->
     assert harness.begin(tasks).complete() == expected
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("is_large", [False, True])
 def test_rerunning_a_reader_recreates_its_input(
     harness: Pipelines, monkeypatch: pytest.MonkeyPatch, is_large: bool
@@ -201,6 +205,7 @@ def test_run_that_is_stored_in_chunks_gets_its_helpers_afterwards(
     harness.check_invariants()
 
 
+@pytest.mark.slow
 def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None:
     harness.failing = {"sort[B]"}
     harness.begin(chain()).complete()
@@ -210,6 +215,7 @@ def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
+@pytest.mark.slow
 def test_the_next_run_takes_a_kept_file_and_deletes_it(harness: Pipelines) -> None:
     harness.failing = {"sort[B]"}
     harness.begin(chain()).complete()
@@ -236,7 +242,7 @@ def test_deletion_does_not_hold_up_a_run_if_the_target_has_lost_its_workers(harn
     assert (harness.get_states(harness.last_run)["make[delete][]"], harness.state) == ("expired", "succeeded")
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("samples", [2, 12])
 def test_dispatches_of_a_cached_run_do_not_grow_with_its_samples(harness: Pipelines, samples: int) -> None:
     tasks = {
@@ -253,7 +259,7 @@ def test_dispatches_of_a_cached_run_do_not_grow_with_its_samples(harness: Pipeli
 KEPT = {"trim": {"temporary": False}, "align": {"temporary": False}}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lost", "expected"),
     [
@@ -277,6 +283,7 @@ def test_only_the_lost_files_that_a_job_needs_are_recreated(
     assert json.loads(harness.list_outputs()["sorted/A"].read_text())["inputs"]["mapped/A"]["task"] == "align[A]"
 
 
+@pytest.mark.slow
 def test_run_recovers_from_an_empty_store(harness: Pipelines) -> None:
     harness.begin(chain(**KEPT)).complete()
     harness.purge()
@@ -483,6 +490,7 @@ def test_commands_and_faults_at_any_moment_leave_no_task_waiting_for_a_helper(in
     assert_fresh(harness, tasks)
 
 
+@pytest.mark.slow
 def test_recreating_job_rebuilds_a_purged_environment(harness: Pipelines, monkeypatch: pytest.MonkeyPatch) -> None:
     harness.add_workers(builder := FakeWorker("builder", TaskKind.ENV))
     paths, execute = iter(["/first", "/purged", "/rebuilt"]), harness.execute

@@ -103,6 +103,7 @@ def test_sub_workflow_tasks_are_throttled_like_other_tasks(
     harness.check_invariants()
 
 
+@pytest.mark.slow
 def test_large_throttled_run_resumes_after_pause_and_handles_next_command(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
@@ -118,6 +119,7 @@ def test_large_throttled_run_resumes_after_pause_and_handles_next_command(
         assert (harness.get_run(run).paused_at is None) == (what == "resume")
 
 
+@pytest.mark.slow
 def test_large_group_does_not_block_other_groups(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {f"a{n}": call(group="long") for n in range(2_100)} | {f"b{n}": call(group="é%") for n in range(2)}
     run = submit(harness, tasks, groups={"long": {"max": 1}, "é%": {"max": 1}})

@@ -137,6 +137,7 @@ def test_turn_of_a_worker_that_was_given_up_adds_nothing(run: PythonRun) -> None
     assert (run.harness.get_run(run.id).tasks, len(run.list_stored_entries())) == (2, 1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "output",
     [
@@ -161,6 +162,7 @@ def test_invalid_turn_fails_only_its_run(harness: EventsHarness, output: Any) ->
     harness.check_invariants()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("name", "task", "message"),
     [

@@ -77,6 +77,7 @@ def test_task_at_lost_site_waits_or_fails_as_configured(
     assert (row.cause == FailureCause.LOST and "site north, which has" in str(row.message)) == (on_site_lost == "fail")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("interruption", ["restart", "broker", "one worker", "pause", "just ready"])
 def test_site_lost_timer_restarts_after_interruption(
     harness: SchedulerHarness, sites: Sites, interruption: str

@@ -80,6 +80,7 @@ def generate_tasks(rng: Random) -> tuple[dict[str, Any], dict[str, set[str]]]:
     return dict(sorted(tasks.items())), upstream
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", range(case_count(20)))
 def test_job_gets_the_outputs_of_all_upstream_jobs_in_dependency_order(
     index: int, monkeypatch: pytest.MonkeyPatch
@@ -200,7 +201,7 @@ def test_merge_from_before_a_rerun_is_not_used() -> None:
     assert driver.seen["b"] == ["a[0]", "a[2]"]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.usefixtures("always_merge")
 @pytest.mark.parametrize("output", [None, "x", "0" * 64 + "-" + "0" * 16, [2**40], ["1"], {}, [-1], [1]])
 def test_invalid_result_of_a_merge_fails_only_its_reader(output: Any) -> None:
@@ -211,6 +212,7 @@ def test_invalid_result_of_a_merge_fails_only_its_reader(output: Any) -> None:
     assert (driver.harness.get_states(driver.run)["b"], driver.state) == ("failed", "failed")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("output", [None, [], [{"n": 7, "digest": "0"}], [{"n": 0}], [{"n": 0, "digest": "?"}]])
 def test_job_runs_without_the_cache_if_its_inputs_are_unknown(output: Any) -> None:
     driver = FileDriver({"a": CACHED})

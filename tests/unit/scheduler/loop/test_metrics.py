@@ -49,7 +49,7 @@ def send_command(harness: SchedulerHarness, run: str, action: str) -> None:
     harness.advance(seconds=1)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEED, SEED + 4))
 def test_counts_match_the_database_despite_duplicates_losses_and_crashes(harness: SchedulerHarness, seed: int) -> None:
     rng, workers = Random(seed), {"job": make_job_worker("j", slots=3), "call": FakeWorker("c")}
@@ -150,7 +150,7 @@ def test_rerun_counts_the_run_again_but_not_its_earlier_attempt(
     assert found.sum("warrener_run_duration_seconds_sum") == 2
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 def test_labels_are_bounded_and_totals_are_kept(harness: SchedulerHarness) -> None:
     count = MAX_WORKFLOW_LABELS + 5
     for number in range(count):

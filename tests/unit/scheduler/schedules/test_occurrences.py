@@ -81,8 +81,7 @@ def test_occurrence_does_not_query_run_times_separately(
     assert schedules_harness.get_run(schedules_harness.list_occurrences()[0].run).state == "running"
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("overlap", "started"),
     [
@@ -153,6 +152,7 @@ def test_short_delay_is_not_a_misfire(schedules_harness: SchedulesHarness) -> No
     assert schedules_harness.format_history() == ["12:00 started", "12:01 started"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("fields", "results"),
     [
@@ -318,8 +318,7 @@ def apply_random_event(schedules_harness: SchedulesHarness, rng: Random, engines
         schedules_harness.deliver(schedules_harness.worker.heartbeat())
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sample(range(int(os.environ.get("TEST_OCCURRENCES", "400"))), case_count(25)))
 def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, schedules_harness, engines = Random(seed), SchedulesHarness(seed=seed), list[SchedulerEngine]()

@@ -92,6 +92,7 @@ def test_start_timeout_spans_all_dispatches_until_one_starts(is_claimed: bool) -
     assert (harness.get_task(run).state == "expired") != is_claimed
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("origin", "ended", "state"),
     [

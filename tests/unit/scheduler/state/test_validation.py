@@ -80,6 +80,7 @@ def cancel(harness: SchedulerHarness, run: RunId) -> None:
     harness.advance(seconds=1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_reloaded", [False, True])
 @pytest.mark.parametrize(
     ("tasks", "top"),

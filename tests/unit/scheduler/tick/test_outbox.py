@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.scheduler_harness import SchedulerHarness
 from warrener.messages.base import AttemptScopedModel, decode, encode
 from warrener.messages.control import SchedulerDemand
@@ -11,6 +13,7 @@ from warrener_services.scheduler.tick.outbox import TickOutbox
 RUN = "0" * 16
 
 
+@pytest.mark.slow
 def test_worker_receives_all_stop_commands_when_many_jobs_are_cancelled(harness: SchedulerHarness) -> None:
     out = TickOutbox(harness.config, harness.now, lambda _: 7)
     for seq in range(8):

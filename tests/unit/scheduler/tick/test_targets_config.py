@@ -70,7 +70,7 @@ def test_run_keeps_target_defaults_from_planning_time(harness: SchedulerHarness)
     assert [memory(harness, run) for run in (before, after)] == [GIB, 2 * GIB]
 
 
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize("tasks", [1, LARGE_RUN_TASKS + 1])
 def test_run_accepted_by_gateway_is_planned_with_current_targets_file(harness: SchedulerHarness, tasks: int) -> None:
     harness.submit({"a": job()})  # This makes the scheduler cache that there is no targets file.

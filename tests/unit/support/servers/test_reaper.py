@@ -26,6 +26,7 @@ time.sleep(60)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_servers_exit_with_parent_process(tmp_path: Path, number: signal.Signals) -> None:
     with subprocess.Popen(

@@ -162,6 +162,7 @@ def _is_alive(pid: int) -> bool:
         return False
 
 
+@pytest.mark.slow
 async def test_arguments_and_results_are_passed_and_process_is_reused(call: Caller) -> None:
     first = await call("pid")
     assert first != os.getpid()
@@ -173,6 +174,7 @@ async def test_arguments_and_results_are_passed_and_process_is_reused(call: Call
     assert "".join(text for stream, text in call.printed if stream == "stderr") == "err\n"
 
 
+@pytest.mark.slow
 async def test_large_output_is_split_into_chunks(call: Caller) -> None:
     await call("floods")
     assert sum(len(text) for _, text in call.printed) == 200_001
@@ -184,6 +186,7 @@ async def test_output_via_buffer_descriptor_or_child_process_is_logged(call: Cal
     assert sorted("".join(text for _, text in call.printed).splitlines()) == ["by a child", "by number", "bytes"]
 
 
+@pytest.mark.slow
 async def test_isolated_function_can_read_warrener_settings(call: Caller) -> None:
     """The subprocess must not have any environment variable that `Settings` rejects as unknown."""
     assert await call("reads_settings") is True
@@ -203,6 +206,7 @@ async def test_closed_stdout_and_pending_alarm_do_not_affect_next_call(call: Cal
     assert "".join(text for stream, text in call.printed if stream == "stdout") == "the last\nout\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["keep_running", "keep_running_here", "keep_running_async"])
 async def test_function_reports_progress_and_reads_progress_of_last_attempt(call: Caller, function: str) -> None:
     assert await call(function) is None
@@ -228,6 +232,7 @@ async def test_process_crash_fails_only_its_own_call(call: Caller) -> None:
         assert caught.value.cause is FailureCause.ERROR
 
 
+@pytest.mark.slow
 async def test_call_isolated_by_scheduler_has_note_with_reason(call: Caller) -> None:
     assert await call("here", isolated=True) != os.getpid()
     assert "workers stopped responding during earlier attempts" in call.last.failure_note
@@ -235,6 +240,7 @@ async def test_call_isolated_by_scheduler_has_note_with_reason(call: Caller) -> 
     assert call.last.failure_note == ""
 
 
+@pytest.mark.slow
 async def test_exit_is_detected_even_if_forked_child_survives(call: Caller) -> None:
     async with asyncio.timeout(30):
         with pytest.raises(TaskFailedError, match="exit code 3"):
@@ -249,6 +255,7 @@ async def test_process_that_died_while_idle_is_replaced(call: Caller) -> None:
     assert await call("pid") != first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["spins", "detaches"])
 async def test_cancel_kills_process_and_its_descendants(call: Caller, function: str, tmp_path: Path) -> None:
     file = tmp_path / "pids"

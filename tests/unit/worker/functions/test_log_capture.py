@@ -95,6 +95,7 @@ async def test_each_call_captures_only_its_own_output(capsys: pytest.CaptureFixt
     threads.shutdown()
 
 
+@pytest.mark.slow
 async def test_large_output_from_thread_is_captured_completely() -> None:
     threads = FunctionThreadPool(1)
     with capture_output():

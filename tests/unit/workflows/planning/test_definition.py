@@ -230,6 +230,7 @@ def test_all_problems_are_reported_together():
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("task", "description"),
     [
@@ -334,6 +335,7 @@ def test_invalid_task_has_clear_error_message(task, description):
     assert description in only_problem({"t": task})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("top", "description"),
     [
@@ -368,7 +370,7 @@ def test_pep_508_requirements_are_accepted(requirement):
 CALL = {"call": {"function": "a.b"}}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [
@@ -398,8 +400,7 @@ def test_planning_time_is_linear_in_workflow_size(make):
     assert not is_superlinear(read, *definitions, min_measurable_s=0.01)
 
 
-@pytest.mark.sampled
-@pytest.mark.expensive
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("comparison", "p", "q"),
     [("params.p in params.q", "a" * 200_000, "b" * 400_000), ("params.p == params.q", [1] * 90_000, [1] * 90_000)],
@@ -447,6 +448,7 @@ def test_task_that_uses_its_own_output_is_cycle():
     assert "a → a" in only_problem({"a": {"argv": ["{{ tasks.a.output }}"]}})
 
 
+@pytest.mark.slow
 def test_long_dependency_chain_is_accepted():
     tasks = {f"t{n}": {**JOB, "needs": [f"t{n + 1}"] if n < 4999 else []} for n in range(5000)}
     assert plan(tasks).tasks[0].needs == (1,)

@@ -43,6 +43,7 @@ def test_large_matrix_within_limits_is_expanded() -> None:
     assert len(items(matrix=dict.fromkeys("abcd", DIGITS), exclude=[{"a": 1}])) == 9_000
 
 
+@pytest.mark.slow
 def test_all_keys_of_map_share_one_evaluation_budget() -> None:
     costly = "(params.long == params.long) ~ '-' ~ item"
     assert len(items(over=DIGITS, key=costly)) == 10

@@ -92,6 +92,7 @@ INVALID = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("text", VALID)
 def test_valid_workflow_matches_schema(text):
     value, _ = parse_yaml(text, "x")
@@ -149,6 +150,7 @@ def get_problems(workflow):
     return []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_every_example_matches_schema(name):
     assert not get_problems(EXAMPLES[name])
@@ -194,5 +196,6 @@ def test_default_durations_are_written_as_in_a_workflow():
     assert SCHEMA["$defs"]["ScheduleSpec"]["properties"]["misfire_after"]["default"] == "5m"
 
 
+@pytest.mark.slow
 def test_schema_is_a_valid_json_schema():
     Draft202012Validator.check_schema(SCHEMA)

@@ -179,6 +179,7 @@ def test_sandbox_escape_attempts_are_rejected(text):
     problem(text)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "text",
     [

@@ -13,6 +13,7 @@ from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Santiago", "Australia/Lord_Howe", "Pacific/Kiritimati"])
 def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     params = {

@@ -6,6 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
+
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
@@ -75,6 +77,7 @@ def test_demand_uses_plain_site_name_when_site_has_several_directories(harness: 
     assert demand.task_queues["job"].sites == {"local": 2}
 
 
+@pytest.mark.slow
 def test_run_continues_when_its_directory_is_only_one_left(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB, slots=4) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
