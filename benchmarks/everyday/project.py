@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-import select
 import signal
 import subprocess
 import tempfile
+import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -123,16 +123,21 @@ class Project:
             process = subprocess.Popen(
                 argv, cwd=self.directory, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        pidfd, elapsed_s, peak_mib = os.pidfd_open(process.pid), 0.0, 0
-        while elapsed_s < self._timeout_s and not select.select([pidfd], [], [], min(0.5, 0.1 + elapsed_s / 5))[0]:
+        exited, elapsed_s, peak_mib = threading.Event(), 0.0, 0
+        threading.Thread(target=_set_on_exit, args=(process, exited), daemon=True).start()
+        while elapsed_s < self._timeout_s and not exited.wait(min(0.5, 0.1 + elapsed_s / 5)):
             peak_mib, elapsed_s = max(peak_mib, _get_descendants_pss_mib()), time.perf_counter() - started_s
         elapsed_s = time.perf_counter() - started_s
-        os.close(pidfd)
         problem = "timed out" if process.poll() is None else f"exit code {process.returncode}"
         process.kill()
         problem = problem if process.wait() else ""
         cpu_s = _get_descendants_cpu_s() - cpu_before_s
         return Measurement(row, elapsed_s, cpu_s, peak_mib, self._log.read_text(errors="replace"), problem)
+
+
+def _set_on_exit(process: subprocess.Popen[bytes], exited: threading.Event) -> None:
+    process.wait()  # With a timeout, this would poll, and add up to 50 ms to the measurement.
+    exited.set()
 
 
 def stop_descendants() -> None:
