@@ -58,11 +58,16 @@ async def connect() -> AsyncIterator[Connect]:
 async def alarm(node: RabbitMQNode, what: tuple[str, str, str] = MEMORY) -> AsyncIterator[Callable[[], None]]:
     """Raise a resource alarm. It is cleared on exit, or earlier if the test calls the yielded function."""
     function, too_low, usual = what
-    await asyncio.to_thread(node.evaluate, f"{function}({too_low}).")
+
+    def set_limit(limit: str) -> None:
+        # The monitor does not wait for `rabbit_alarm`, which answers a query only after it has told the connections.
+        node.evaluate(f"{function}({limit}), rabbit_alarm:get_alarms().")
+
+    await asyncio.to_thread(set_limit, too_low)
     try:
-        yield lambda: node.evaluate(f"{function}({usual}).")
+        yield lambda: set_limit(usual)
     finally:
-        await asyncio.to_thread(node.evaluate, f"{function}({usual}).")
+        await asyncio.to_thread(set_limit, usual)
 
 
 def make_message(text: str) -> Message:
