@@ -7,7 +7,6 @@ import re
 from contextlib import ExitStack
 from pathlib import Path
 
-import pytest
 from playwright.async_api import Browser, expect
 
 from tests.support.browser import RECORD_CONNECTION_STATES, BrowserProblems, open_page
@@ -22,7 +21,6 @@ tasks:
 """
 
 
-@pytest.mark.timeout(600)
 async def test_page_stays_live_while_commands_come_and_go(
     tmp_path: Path, browser: Browser, problems: BrowserProblems
 ) -> None:

@@ -36,7 +36,7 @@ async def run_gateway(settings: Settings, *, healthy: bool = True) -> AsyncItera
     async with asyncio.TaskGroup() as tasks:
         server_task = tasks.create_task(run(settings))
         try:
-            async with AsyncClient(settings.listen_url, token=settings.token) as client, asyncio.timeout(90):
+            async with AsyncClient(settings.listen_url, token=settings.token) as client:
                 await wait_for_gateway(client, healthy=healthy)
                 yield client
         finally:

@@ -49,7 +49,6 @@ def test_variant_calling_finds_the_known_variants(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.samtools
-@pytest.mark.timeout(600)
 def test_variant_calling_reruns_only_the_jobs_that_a_change_affects(tmp_path: Path) -> None:
     with copy_example("variant-calling", tmp_path) as example:
         call_variants(example)

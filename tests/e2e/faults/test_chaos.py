@@ -66,7 +66,6 @@ def list_leftover_processes(directory: Path) -> list[str]:
     return found
 
 
-@pytest.mark.timeout(400)
 @pytest.mark.parametrize("campaign", sample(["kills", "mixed", "batch"], 1))
 def test_short_campaign_has_no_lost_duplicated_stuck_or_unexpected_runs(campaign: str, shared_dir: Path) -> None:
     process = start(shared_dir / "c", campaign, "--short", "--trials", "8", "--seed", str(SEED))

@@ -21,7 +21,6 @@ pytestmark = [
     pytest.mark.rabbitmq,
     pytest.mark.postgresql,
     pytest.mark.slow,
-    pytest.mark.timeout(400),
 ]
 
 SCRIPT = 'cd "$0"; echo "$WARRENER_ATTEMPT" >> ran; while [ ! -e go ]; do sleep 0.2; done; echo 7 > "$WARRENER_OUTPUT"'

@@ -37,7 +37,7 @@ ROLLING = (
 READY_LOG_TEXT = {"scheduler": '"scheduling"', "gateway": "", "gossip": ""}
 """The log text that shows that a service is ready, or "" if it logs none. Workers log `worker starts`."""
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,7 @@ from tests.reference.files.installation import Installation, Options
 from tests.support.waiting import wait_until_sync
 
 __all__ = ["project"]
-pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.ssh, pytest.mark.slow]
 
 TASKS = {
     "a": {"inputs": "in.txt", "outputs": "a.txt", "shell": "sed s/^/a/ in.txt >a.txt; echo a >>$HOME/executed"},

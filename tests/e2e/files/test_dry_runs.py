@@ -11,7 +11,7 @@ import pytest
 from tests.support.servers.sshd import SshServer
 from tests.support.terminal import Terminal
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 
 def write_workflow(directory: Path, **tasks: object) -> None:

@@ -15,7 +15,7 @@ from tests.integration.env_setup.test_environments_at_targets import release_whe
 from tests.support.account import get_ordinary_account
 from tests.support.servers.containers import TOOLS
 
-pytestmark = [pytest.mark.ssh, pytest.mark.containers, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.ssh, pytest.mark.containers]
 
 
 def install_shared_python(prefix: Path) -> None:

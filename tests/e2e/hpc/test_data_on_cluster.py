@@ -20,7 +20,7 @@ from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until
 from warrener.client.state_directory import read_record
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.slow
 
 MB = 1_000_000
 DATA_BYTES = int(os.environ.get("TEST_DATA_BYTES", 20 * MB))

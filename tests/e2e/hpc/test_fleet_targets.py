@@ -13,7 +13,7 @@ from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until_sync
 from warrener import Client
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
 
 
 def test_environment_and_remote_file_survive_a_killed_worker_and_a_purge(sshd: SshServer, tmp_path: Path) -> None:

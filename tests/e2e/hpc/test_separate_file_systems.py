@@ -13,7 +13,7 @@ from tests.e2e.hpc.test_data_on_cluster import Laptop
 from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.sshd import SshServer
 
-pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.ssh, pytest.mark.slow]
 
 FLOW = """
 import glob, os

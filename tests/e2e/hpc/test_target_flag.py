@@ -18,7 +18,7 @@ from tests.support.cluster_project import CLUSTER, Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
 
-pytestmark = [pytest.mark.ssh, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.ssh
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 WHERE = 'echo "${SLURM_JOB_ID:+slurm} $HOME"'

@@ -131,7 +131,6 @@ async def wait_for_value(prometheus: PrometheusServer, query: str, expected: flo
 
 @pytest.mark.slow
 @pytest.mark.serf
-@pytest.mark.timeout(600)
 async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
     tmp_path: Path, amqp_url: str, postgresql_url: str
 ) -> None:

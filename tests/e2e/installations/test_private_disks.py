@@ -23,7 +23,7 @@ from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
 
 FLOW = """
 from pathlib import Path

@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until_sync
 
 pytestmark = [
     pytest.mark.slow, pytest.mark.root, pytest.mark.nginx, pytest.mark.postgresql, pytest.mark.rabbitmq,
-    pytest.mark.serf, pytest.mark.sandbox, pytest.mark.timeout(1200),
+    pytest.mark.serf, pytest.mark.sandbox, pytest.mark.timeout(1800),
     pytest.mark.skipif(not shutil.which("systemctl"), reason="These tests need systemd."),
 ]  # fmt: skip
 

@@ -16,8 +16,6 @@ from tests.support.servers.containers import Registry, build_layer
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
 from warrener.files.directory_store import MIN_LINKED_BYTES
 
-pytestmark = pytest.mark.timeout(600)
-
 
 @dataclass
 class Project:

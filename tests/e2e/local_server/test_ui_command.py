@@ -69,7 +69,6 @@ def get_last_run(browser: httpx.Client) -> dict[str, str]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
 def test_browser_follows_servers_and_looking_resumes_nothing(terminal: Terminal) -> None:
     starts, other = (
         terminal.directory / "starts",
@@ -117,7 +116,6 @@ def test_directory_without_state_gets_advice_and_no_state(terminal: Terminal, tm
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
 def test_other_commands_neither_use_stale_settings_nor_end_the_ui(terminal: Terminal) -> None:
     (terminal.directory / "go").touch()
     assert "To see it in a browser: warrener ui " in terminal.check_output("run", "gated.yaml")

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until_sync
 from warrener import Client
 from warrener.api.runs import RunDetailView
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.slow
 
 FLOWS = """
 import os, sqlite3

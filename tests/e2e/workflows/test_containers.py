@@ -43,7 +43,7 @@ from warrener.db.store import open_store
 from warrener.files.directory_store import MIN_LINKED_BYTES
 from warrener.targets.base import JobHandle
 
-pytestmark = [pytest.mark.containers, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.containers
 
 
 @pytest.fixture(scope="module")

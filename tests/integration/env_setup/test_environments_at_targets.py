@@ -34,8 +34,6 @@ from warrener.worker.targets import create_provider
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
 from warrener_services.job_submission.job_builder import activate_environment
 
-pytestmark = pytest.mark.timeout(300)
-
 
 @pytest.fixture
 def local(tmp_path: Path) -> TargetProvider:

@@ -57,7 +57,6 @@ async def test_cause_of_failure_does_not_depend_on_exit_code(slurm, tmp_path: Pa
     assert (failed.cause, failed.exit_code) == (cause, 1)
 
 
-@pytest.mark.timeout(300)
 def test_auto_memory_retries_with_more_when_a_job_outgrows_its_history(slurm, tmp_path: Path) -> None:
     env = {**slurm.env, "PATH": os.environ["PATH"], "HOME": str(tmp_path), "WARRENER_IDLE_TIMEOUT": "0"}
     command = [sys.executable, "-m", "warrener_services.cli", "run", "w.yaml", "--target", "slurm"]

@@ -16,8 +16,6 @@ from warrener.targets.base import Job, JobHandle, JobLost, Target
 from warrener_plugins.kubernetes import protocol
 from warrener_plugins.testing.targets import is_running, output_contains, read_output, shell, start_job, wait_for_end
 
-pytestmark = pytest.mark.timeout(400)
-
 
 @pytest.fixture
 async def start(kubernetes_namespace: Namespace, runner_image: str, tmp_path: Path) -> AsyncIterator[Any]:

@@ -77,7 +77,6 @@ def measure(state: Path) -> Counter[str]:
     return asyncio.run(count_retained_objects(state))
 
 
-@pytest.mark.timeout(400)
 def test_finished_runs_leave_no_objects_behind(tmp_path: Path) -> None:
     # In this process, earlier tests have filled the caches, and pytest keeps the log records.
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:

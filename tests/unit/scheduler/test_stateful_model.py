@@ -8,7 +8,6 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -285,7 +284,7 @@ class SchedulerMachine(RuleBasedStateMachine):
         return among[number % len(among)]
 
 
-TestScheduler = pytest.mark.timeout(600)(SchedulerMachine.TestCase)
+TestScheduler = SchedulerMachine.TestCase
 TestScheduler.settings = settings(
     max_examples=case_count(50),
     stateful_step_count=30,

@@ -57,7 +57,6 @@ def list_buttons(visits: list[Visit]) -> set[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
 async def test_pages_have_no_foreign_data_and_no_forbidden_links(ui_server: UiServer, headers: Headers) -> None:
     hidden = ["hidden-lab", "zoe", *await fill_project(ui_server, "hidden-lab", "zoe")]
     failed, _ = await fill_project(ui_server, "north", "ada")

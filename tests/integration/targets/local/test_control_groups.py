@@ -22,7 +22,6 @@ HERE = Path(__file__).parent
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(KERNEL is None, reason="there is no User-mode Linux: scripts/setup kernel"),
-    pytest.mark.timeout(600),  # The test normally takes seconds, but much longer on a busy machine.
 ]
 
 
