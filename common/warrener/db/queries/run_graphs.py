@@ -251,9 +251,9 @@ class RunGraphQueries(BaseQueries):
             for that page, in the order of the maps.
         """
         step = _cut_at(self._dialect, tasks.c.name, "[")
-        key = func.substr(func.rtrim(tasks.c.name, "]"), func.length(step) + 2, type_=Text)
+        step_and_sample = _cut_at(self._dialect, func.rtrim(tasks.c.name, "]", type_=Text), ",")
         items = select(
-            _cut_at(self._dialect, key, ",").label("sample"),
+            func.substr(step_and_sample, func.length(step) + 2, type_=Text).label("sample"),
             step.label("step"),
             VISIBLE_STATE.label("state"),
             _MESSAGE.label("message"),
