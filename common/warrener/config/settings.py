@@ -750,6 +750,7 @@ _NON_SETTING_VARIABLES = frozenset(
         "LAST_PROGRESS",
         "CHECKPOINT",
         "RESUME",
+        "BATCH_LOG",
         "PROFILE",
     )
 )

@@ -121,6 +121,7 @@ ERRNO_MESSAGES = {
     ),
 }
 ABANDONED_STEP_MESSAGE = b"srun: error: Timed out waiting for job step to complete"
+MEMORY_KILL_MESSAGE = b"error: Exceeded job memory limit"
 EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than its worker; the command was stopped"
 PILOT_MEMORY_MESSAGE = "its pilot ran out of memory"
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
@@ -232,6 +233,9 @@ class ResourceUsageMonitor:
     def inspect_batch_output(self, chunk: bytes) -> None:
         """Notice that a step has run out of memory. It may be on another node, and Slurm calls the job just FAILED."""
         self._oom_kills += is_slurm_memory_kill(chunk)
+
+    def record_oom_kill(self) -> None:
+        self._oom_kills += 1
 
     def blame_peak(self) -> bool:
         """Count a failure as out of memory if the job has exceeded its limit, and return whether it now is one."""
@@ -420,11 +424,17 @@ def is_slurm_memory_kill(output: bytes) -> bool:
     return is_by_polling or (b"srun: error: " in output and b": Out Of Memory\n" in output)
 
 
+def count_memory_kills() -> int:
+    """Count Slurm's reports of kills by polling in the batch job's own log, which a command cannot redirect."""
+    return read_bytes(os.environ.get("WARRENER_BATCH_LOG", ""), FILE_BYTES).count(MEMORY_KILL_MESSAGE)
+
+
 class JobRunner:
     """Runs one attempt, from reading its spec to writing its exit report."""
 
     _command_oom_score = b"500"  # The OOM killer should choose the command rather than its runner.
-    _has_abandoned_step = False
+    _has_abandoned_step = _has_run_srun = False
+    _next_srun_check = 0.0
     run_in_place: Callable[[dict[bytes, bytes]], None] | None = None
     """Takes the place of executing the main command, in a process of `warrener.sdk.preload`. It never returns."""
 
@@ -521,6 +531,7 @@ class JobRunner:
         Time in which the job is suspended does not count. With `is_time_reduced`, the batch system grants no time
         beyond the timeout, so the command is stopped early enough for its last checkpoint and its `after` command.
         """
+        os.environ["WARRENER_BATCH_LOG"] = os.path.realpath("/dev/stderr")  # The runners in a pilot inherit this.
         self._enter_batch_job()
         self._usage.include_batch_job()
         self._preemption = StepPreemptionDetector() if "SLURM_ARRAY_TASK_ID" in os.environ else None
@@ -584,7 +595,7 @@ class JobRunner:
         """Find out whether the command has exited because the batch system is terminating the job.
 
         Slurm sends SIGCONT to every process, and then SIGTERM. A command that handles SIGTERM may exit with any code,
-        even 0, before the signal reaches the runner. `srun` also exits with 0 if it stops waiting for a killed step.
+        even 0, before the signal reaches the runner.
 
         For a failed command, the worker asks the batch system, which knows nothing about the attempts in a pilot.
         There the runner waits to see whether the whole pilot is being killed, or has run out of memory.
@@ -599,7 +610,22 @@ class JobRunner:
             (pilot or self._get_exit_code() == 0) and self._preemption and self._preemption.is_preempted()
         ):
             self._stop_reason, self._error = "", EXTERNAL_STOP_MESSAGE
-        elif self._has_abandoned_step and self._get_exit_code() == 0:
+
+    def _check_killed_steps(self, earlier_memory_kills: int) -> None:
+        """Fail a successful command if Slurm has reported a killed step.
+
+        `srun` exits with 0 if it stops waiting for such a step, which happens if a process survives the kill.
+        The report of a memory kill names no step, so a suspect in a pilot is repeated as an ordinary job.
+        """
+        if self._stop_reason is not None or self._get_exit_code():
+            return
+        if (self._has_run_srun or not self._pilot_usage) and count_memory_kills() > earlier_memory_kills:
+            self._status = signal.SIGKILL
+            if self._pilot_usage:
+                self._stop_reason, self._error = "", PILOT_MEMORY_MESSAGE
+            else:
+                self._usage.record_oom_kill()
+        elif self._has_abandoned_step:
             self._status = signal.SIGKILL
 
     def _run_part(self, part: str) -> int:
@@ -608,7 +634,8 @@ class JobRunner:
         The command is not started if the job has been stopped.
         """
         self._status = self._kill_at = None
-        self._has_abandoned_step = False
+        self._has_abandoned_step = self._has_run_srun = False
+        earlier_memory_kills = count_memory_kills() if self._is_batch_job else 0
         self._check_stop(signalled=False)
         self._check_deadlines(time.monotonic())
         self._end_at = self._checkpoint_at = None
@@ -623,6 +650,7 @@ class JobRunner:
                 kill_pilot_leftovers(self._env[b"WARRENER_OUTPUT"])
             if self._is_batch_job and self._stop_reason is None:
                 self._detect_termination()
+                self._check_killed_steps(earlier_memory_kills)
             self._blame_pilot_end()
             self._part_results.append(f'["{part}", {self._get_exit_code()}, {self._format_error_json()}]')
         return self._get_exit_code()
@@ -745,6 +773,7 @@ class JobRunner:
             if now >= last_preemption_check + self._preemption_poll_s:
                 self._check_stop(signalled=is_job_preempted())
                 last_preemption_check = time.monotonic()
+            self._look_for_srun(now)
             if self._no_children or (self._kill_at is not None and now >= self._kill_at):
                 return
             if self._status is not None:
@@ -757,6 +786,14 @@ class JobRunner:
                     self._check_stop(signalled=signal.SIGTERM in self._read_signals())
                 elif not self._pump(pipe):
                     self._poll.unregister(pipe)
+
+    def _look_for_srun(self, now: float) -> None:
+        """Note whether this attempt in a pilot has steps. `srun` waits for a killed step for at least 2 s."""
+        if not self._pilot_usage or self._has_run_srun or now < self._next_srun_check:
+            return
+        self._next_srun_check = now + BATCH_POLL_S / 2
+        if self._preemption and self._preemption.may_have_steps():
+            self._has_run_srun = any(system.ProcessStatus(pid).name == "srun" for pid in system.list_descendants())
 
     def _pump(self, pipe: int) -> bool:
         """Record one chunk from a pipe, and return whether the pipe is still open."""

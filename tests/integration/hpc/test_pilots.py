@@ -20,10 +20,13 @@ from warrener_plugins.testing.targets import REF, read_output, start_job, wait_f
 
 WAITS = "touch started; until [ -e go ]; do sleep 0.1; done"
 GROWS = "{ head -c 300M /dev/zero; sleep 60; } | tail"
+# Slurm loses track of this process, which keeps the output open. If the step is killed, `srun` exits with 0.
+ORPHAN = "(setsid sleep 20 &)"
 POLLING = {
     "JobAcctGatherType": "jobacct_gather/linux",
     "JobAcctGatherParams": "OverMemoryKill",
     "JobAcctGatherFrequency": 1,
+    "KillWait": 10,
 }
 
 
@@ -214,8 +217,7 @@ async def test_pilot_that_cannot_start_fails_its_jobs_with_the_reason(cluster, o
         GROWS,
         f"trap 'exit 0' TERM; {GROWS} & wait",
         f"srun bash -c '{GROWS}' || exit 1",
-        # Slurm loses track of the orphan, which keeps the output open. `srun` then stops waiting, and exits with 0.
-        pytest.param(f"srun bash -c '(setsid sleep 50 &); {GROWS}'", id="orphan"),
+        pytest.param(f"srun bash -c '{ORPHAN}; {GROWS}' >/dev/null 2>&1", id="orphan"),
     ],
 )
 async def test_ordinary_job_that_polling_kills_for_its_memory_has_the_cause_oom(slurm, tmp_path, script: str) -> None:
@@ -223,6 +225,22 @@ async def test_ordinary_job_that_polling_kills_for_its_memory_has_the_cause_oom(
     worker = JobExecutorHarness(tmp_path, target=target)
     failed = await worker.expect_failure(worker.make_assignment(script, resources={"memory": "64Mi"}))
     assert failed.cause == "oom", (failed, worker.output)
+
+
+async def test_job_fails_if_srun_stops_waiting_for_a_cancelled_step(cluster: Cluster) -> None:
+    job = await cluster.start(f"srun bash -c '{ORPHAN}; scancel $SLURM_JOB_ID.$SLURM_STEP_ID; sleep 60'")
+    assert (await cluster.finish(job)).exit_code == -9
+
+
+async def test_step_that_is_killed_for_its_memory_affects_only_its_own_job_in_a_pilot(cluster: Cluster) -> None:
+    neighbour = await cluster.start(f"{WAITS}; echo done")
+    await wait_until((cluster.directory / "started").exists)
+    job = await cluster.start(f"srun --mem=64 bash -c '{ORPHAN}; {GROWS}' >/dev/null 2>&1")
+    assert (await cluster.finish(job)).can_requeue
+    (cluster.directory / "go").touch()
+    assert await cluster.get_output(neighbour) == "done"
+    assert await cluster.get_output(await cluster.start("srun sleep 2; echo later")) == "later"
+    assert cluster.list_states() == ["RUNNING"]
 
 
 async def test_task_whose_pilot_is_killed_for_its_memory_is_repeated_as_an_ordinary_job(cluster: Cluster) -> None:
