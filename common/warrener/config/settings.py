@@ -750,6 +750,8 @@ _NON_SETTING_VARIABLES = frozenset(
         "LAST_PROGRESS",
         "CHECKPOINT",
         "RESUME",
+        "MAIN_STATE",
+        "MAIN_EXIT",
         "BATCH_LOG",
         "PROFILE",
     )

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from pydantic import ValidationError
 
+from tests.support.doc_examples import ROOT
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 
@@ -91,3 +93,11 @@ def test_all_invalid_settings_are_reported_together(monkeypatch: pytest.MonkeyPa
 def test_settings_are_immutable() -> None:
     with pytest.raises(ValidationError, match="frozen"):
         Settings.read().shards = 3
+
+
+def test_variables_that_jobs_receive_are_not_mistaken_for_typos(monkeypatch: pytest.MonkeyPatch) -> None:
+    names = set(re.findall(r"WARRENER_\w+", (ROOT / "docs/reference/jobs.md").read_text()))
+    assert "WARRENER_MAIN_STATE" in names
+    for name in names - {f"WARRENER_{field.upper()}" for field in Settings.model_fields}:
+        monkeypatch.setenv(name, "1")
+    Settings.read()
