@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.cluster_project import CLUSTER, Project, open_project
 from tests.support.sampling import RUN_ALL, SEED
+from tests.support.servers.process import ServerError
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
 
@@ -71,7 +72,9 @@ def test_no_task_is_lost_or_runs_twice_at_once_and_no_pilot_is_left(project: Pro
     def kill_node() -> None:
         kill_all(lambda process: process.environ().items() >= {**slurm.env, "SLURM_JOB_ID": job}.items())
         slurm.run("scontrol", "update", f"NodeName={node}", "State=DOWN", "Reason=dead")
-        slurm.run("scontrol", "update", f"NodeName={node}", "State=RESUME")
+        with suppress(ServerError):  # The node returns to service by itself if its daemon happens to register.
+            slurm.run("scontrol", "update", f"NodeName={node}", "State=RESUME")
+        assert "down" not in slurm.run("sinfo", "-h", "-n", node, "-o", "%T")
 
     def cut_connection() -> None:
         def is_session(process: psutil.Process) -> bool:
