@@ -773,7 +773,7 @@ class JobRunner:
             if now >= last_preemption_check + self._preemption_poll_s:
                 self._check_stop(signalled=is_job_preempted())
                 last_preemption_check = time.monotonic()
-            self._look_for_srun(now)
+            self._poll_for_srun(now)
             if self._no_children or (self._kill_at is not None and now >= self._kill_at):
                 return
             if self._status is not None:
@@ -787,7 +787,7 @@ class JobRunner:
                 elif not self._pump(pipe):
                     self._poll.unregister(pipe)
 
-    def _look_for_srun(self, now: float) -> None:
+    def _poll_for_srun(self, now: float) -> None:
         """Note whether this attempt in a pilot has steps. `srun` waits for a killed step for at least 2 s."""
         if not self._pilot_usage or self._has_run_srun or now < self._next_srun_check:
             return
