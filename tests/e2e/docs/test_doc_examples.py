@@ -49,6 +49,7 @@ def installation() -> Iterator[Installation]:
             root / "server",
             WARRENER_SECRETS=str(root / "secrets"),
             WARRENER_STAGE_HOSTS="127.0.0.1",
+            PYTEST_DEBUG_TEMPROOT=name,  # Otherwise an example's pytest deletes gigabytes from earlier test runs.
             PATH=f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
         )
         patch.setenv("WARRENER_STATE", terminal.environment["WARRENER_STATE"])
