@@ -28,8 +28,9 @@ from warrener.db.base import Store, Transaction
 from warrener.db.rows.runs import RunFilter
 
 SHARDS = 64
-MOVED_WITHIN_S, END_WITHIN_S = 10.0, 60.0
-JOINED_WITHIN_S = 60.0  # Includes starting a process on a possibly busy machine.
+END_WITHIN_S = 60.0
+BALANCED_WITHIN_S = 60.0
+"""Allows for a busy machine. `test_shard_leases.py` checks how long a takeover takes, with a simulated clock."""
 RATE_PER_S = 4.0
 IN_FLIGHT = 12
 """The number of task starts to wait for before the next step, enough that every scheduler has some."""
@@ -62,14 +63,14 @@ class ShardLeaderObserver:
             return Counter()
         return Counter(row.leader for row in rows)
 
-    async def wait_until_balanced(self, *schedulers: str, within_s: float) -> float:
+    async def wait_until_balanced(self, *schedulers: str) -> float:
         """Wait until the shards are spread evenly over these schedulers, and return the elapsed seconds."""
         names, started_s = {program.replace("@", "-") for program in schedulers}, now_s()
 
         def is_even(spread: Counter[str | None]) -> bool:
             return spread.keys() == names and max(spread.values()) - min(spread.values()) <= 1
 
-        await wait_until(self.count_shards, is_even, timeout_s=within_s)
+        await wait_until(self.count_shards, is_even, timeout_s=BALANCED_WITHIN_S)
         return now_s() - started_s
 
 
@@ -81,7 +82,7 @@ async def under_load(
     rng = Random(f"{SEED} {owner}")
     async with observe_traffic(testbed, directory, rng, owner=owner) as seen:
         leaders = ShardLeaderObserver(seen.store, seen.history)
-        await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
+        await leaders.wait_until_balanced(*SCHEDULERS)
         async with seen.traffic.submit_in_background(
             LoadGenerator(seen.history.path, rng).generate_mixed(), rate=RATE_PER_S
         ):
@@ -91,15 +92,15 @@ async def under_load(
         assert verdict.runs > RATE_PER_S
 
 
-async def test_shards_of_killed_scheduler_move_within_10_s(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
+async def test_shards_of_killed_scheduler_are_taken_over(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
     async with under_load(testbed, tmp_path, "killed") as leaders:
         await leaders.history.wait_for_more_starts(IN_FLIGHT)
         await asyncio.to_thread(testbed.kill, "scheduler@2")
-        took_s = await leaders.wait_until_balanced("scheduler", "scheduler@3", within_s=MOVED_WITHIN_S)
+        took_s = await leaders.wait_until_balanced("scheduler", "scheduler@3")
         print(f"moved within {took_s:.1f} s")  # noqa: T201 - Useful in the test report.
         await leaders.history.wait_for_more_starts(IN_FLIGHT)
         await asyncio.to_thread(testbed.restart, "scheduler@2")
-        await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
+        await leaders.wait_until_balanced(*SCHEDULERS)
 
 
 async def test_frozen_scheduler_is_fenced_and_rejoins(testbed: MultiProcessInstallation, tmp_path: Path) -> None:
@@ -108,11 +109,11 @@ async def test_frozen_scheduler_is_fenced_and_rejoins(testbed: MultiProcessInsta
         begins = len(testbed.fleet.read_log("scheduler@3"))
         os.kill(testbed.fleet.pid("scheduler@3"), signal.SIGSTOP)
         try:
-            await leaders.wait_until_balanced("scheduler", "scheduler@2", within_s=MOVED_WITHIN_S)
+            await leaders.wait_until_balanced("scheduler", "scheduler@2")
             await leaders.history.wait_for_more_starts(IN_FLIGHT)
         finally:
             os.kill(testbed.fleet.pid("scheduler@3"), signal.SIGCONT)
-        took_s = await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
+        took_s = await leaders.wait_until_balanced(*SCHEDULERS)
         text = testbed.fleet.read_log("scheduler@3")[begins:]
         (log_line,) = [line for line in text.splitlines() if "reloading state from the database" in line][:1]
         assert "another scheduler has taken over" in log_line or "is not available" in log_line, log_line
@@ -125,11 +126,11 @@ async def test_shards_are_rebalanced_when_fourth_scheduler_joins_and_leaves(
     async with under_load(testbed, tmp_path, "fourth") as leaders:
         await asyncio.to_thread(testbed.fleet.start, "scheduler@4")
         try:
-            arrived_s = await leaders.wait_until_balanced(*SCHEDULERS, "scheduler@4", within_s=JOINED_WITHIN_S)
+            arrived_s = await leaders.wait_until_balanced(*SCHEDULERS, "scheduler@4")
             await leaders.history.wait_for_more_starts(IN_FLIGHT)
         finally:
             await asyncio.to_thread(testbed.fleet.stop, "scheduler@4")
-        left_s = await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
+        left_s = await leaders.wait_until_balanced(*SCHEDULERS)
         print(f"joined within {arrived_s:.1f} s, left within {left_s:.1f} s")  # noqa: T201
 
 
@@ -146,10 +147,10 @@ async def test_each_occurrence_has_one_run_while_two_schedulers_are_killed(
         for name in SCHEDULERS[1:]:
             await leaders.history.wait_for_more_starts(IN_FLIGHT)
             await asyncio.to_thread(testbed.kill, name)
-        await leaders.wait_until_balanced("scheduler", within_s=JOINED_WITHIN_S)
+        await leaders.wait_until_balanced("scheduler")
         for name in SCHEDULERS[1:]:
             await asyncio.to_thread(testbed.restart, name)
-        await leaders.wait_until_balanced(*SCHEDULERS, within_s=JOINED_WITHIN_S)
+        await leaders.wait_until_balanced(*SCHEDULERS)
         ended = await store.now()
         seconds = [began.replace(microsecond=0) + n * SECOND for n in range(1, (ended - began) // SECOND)]
 
