@@ -90,6 +90,7 @@ async def start_ui_server(
         **overrides: Further settings.
     """
     overrides = {"slots": 4, "shards": 4, **build_ui_settings(port or find_free_port(), public_url), **overrides}
+    overrides.setdefault("max_suspension", "1m")  # Otherwise a job that a test leaves running waits for 12 hours.
     async with (
         start_embedded(state, apps=apps, with_gateway=True, **overrides) as installation,
         connect_to_ui_server(installation.settings) as server,
