@@ -75,7 +75,7 @@ class Delivery:
     def __init__(self, directory: Path, state_dir: Path, name: str, store: DirectoryStore, access: LocalAccess) -> None:
         self._directory, self._state_dir, self._store, self._access = directory, state_dir, store, access
         self._record_name, self._temporary_name = f"{name}.json", f".warrener-{name}"
-        self._backup_name = f"backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
+        self._backup_name = _new_backup_name()
         self._record, self._saved = DeliveryRecord(), b""
         self._real_dirs: dict[str, Path | None] = {"": directory}
         self._opened: tuple[Path, int] | None = None
@@ -248,13 +248,16 @@ class Delivery:
         with suppress(OSError):
             os.rmdir(name, dir_fd=dir_fd)
             return
-        nearby = self._make_directory(parent) / STATE_DIR_NAME / self._backup_name / name
-        for backup in (self._state_dir / self._backup_name / found.path, nearby):
+        nearby = self._make_directory(parent) / STATE_DIR_NAME
+        for state_dir, path in ((self._state_dir, found.path), (nearby, name)):
+            # A backup never replaces another, such as that of a file from this directory.
+            while os.path.lexists(backup := state_dir / self._backup_name / path):
+                self._backup_name = _new_backup_name()
             try:
                 with _open_path(backup.parent, create=True) as backup_fd:
                     os.rename(name, backup.name, src_dir_fd=dir_fd, dst_dir_fd=backup_fd)
             except OSError as error:
-                if error.errno != errno.EXDEV or backup == nearby:
+                if error.errno != errno.EXDEV or state_dir is nearby:
                     raise
             else:
                 self.backups[found.path] = backup
@@ -366,6 +369,10 @@ def find_publisher(file: Path, project_dirs: Iterable[Path]) -> tuple[str, str] 
             record = DeliveryRecord((project_dir / STATE_DIR_NAME / f"delivered/{name}.json").read_bytes())
             found += [(run, path)] if (run := record.get_publisher(path)) else []
     return max(found, key=lambda pair: get_creation_key(pair[0]), default=None)
+
+
+def _new_backup_name() -> str:
+    return f"backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
 
 
 def _get_record_name(directory: Path, project_dir: Path) -> str:

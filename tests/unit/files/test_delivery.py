@@ -137,6 +137,17 @@ def test_nothing_that_the_user_has_written_is_lost(steps, edits: list[str]) -> N
             assert written <= {*read(project.directory).values()}
 
 
+def test_directory_is_backed_up_after_an_edited_result_in_it(project: Project) -> None:
+    project.publish({"out/a/result": "1"}, 1)
+    (project.results / "out/a/result").unlink()
+    (project.results / "out/a/result").write_text("edited")
+    (project.results / "out/a/notes").write_text("mine")
+    backups = project.publish({"out/a": "2"}, 2).backups
+    assert read(project.results) == {"out/a": "2"}
+    assert backups["out/a/result"].read_text() == "edited"
+    assert read(backups["out/a"]) == {"notes": "mine"}
+
+
 def test_unchanged_files_need_no_content_and_missing_content_changes_nothing(project: Project) -> None:
     entries = project.describe({"out": "/", "out/a": "1", "out/b": "2", "out/empty": "/"})
     project.publish(entries, 1)
