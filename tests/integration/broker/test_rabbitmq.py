@@ -100,12 +100,12 @@ async def test_client_reconnects_after_broker_is_killed(node, amqp_url, connect)
     await jobs.ack(seen.values())
     # Also marked as redelivered, because after a crash the broker cannot know that it was not.
     await receive_until(jobs, "c")
+    await wait_until(lambda: not broker.get_error())  # The connection for publishing has its own backoff.
     # Each subscription recovers on its own. A message that is sent before its exclusive queue exists again is lost.
     while not waiting.done():
         await broker.publish_best_effort([make_message("w", key="wake", exchange=CONTROL_EXCHANGE)])
         await asyncio.wait([waiting], timeout=0.5)
     await waiting
-    await wait_until(lambda: not broker.get_error())
 
 
 @pytest.mark.slow
