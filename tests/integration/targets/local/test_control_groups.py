@@ -38,6 +38,8 @@ async def run_cgroup_probe(version: int) -> dict[str, Any]:
     finally:
         if kernel.returncode is None:
             kernel.kill()
+    if b"ptrace set fp regs failed, errno = 14" in text:  # The kernel cannot start any program.
+        pytest.skip("this User-mode Linux cannot run on processors with AMX registers: use another machine")
     line = next((line for line in text.decode(errors="replace").splitlines() if line.startswith("TOLD ")), None)
     assert line is not None, text[-3000:].decode(errors="replace")
     found: dict[str, Any] = json.loads(line.removeprefix("TOLD "))
