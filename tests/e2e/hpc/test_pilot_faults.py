@@ -88,7 +88,11 @@ def test_no_task_is_lost_or_runs_twice_at_once_and_no_pilot_is_left(project: Pro
         commands[-1].kill()
         project.kill_server()
         commands[-1].communicate()
+        (record,) = project.directory.glob(".warrener/targets/*.json")
+        checked_ns = record.stat().st_mtime_ns
         commands.append(project.start(*argv))
+        # A command refuses a target that fails its check, so the next fault waits until the check has been recorded.
+        wait_until_sync(lambda: record.stat().st_mtime_ns != checked_ns, timeout_s=200)
 
     faults = [cancel, reach_time_limit, kill_node, cut_connection, kill_laptop] * ROUNDS
     Random(SEED).shuffle(faults)
