@@ -115,6 +115,12 @@ class Manifest:
             yield Entry(path, "removed")
         yield from map(self.entries.__getitem__, self._paths)
 
+    @cached_property
+    def parents(self) -> set[str]:
+        """The directories in which something was written or removed. They replace earlier files and links."""
+        names = {path.rpartition("/")[0] for path in (*self.removed, *self.entries)}
+        return {parent for name in names for parent in iter_parents(f"{name}/")}
+
     @property
     def content_digest(self) -> str:
         """A digest that is equal for manifests with the same paths, contents and modes."""
@@ -198,7 +204,12 @@ def overlay(layers: Iterable[Iterable[Entry]]) -> Manifest:
             pending += children.pop(current, ())
 
     for entry in (entry for layer in layers for entry in layer):
-        old = entries.get(entry.path)
+        old = entries.get(child := entry.path)
+        for parent in iter_parents(entry.path):
+            if parent in entries and entries[parent].kind != "directory":
+                removed.append(Entry(entries.pop(parent).path, "removed"))
+            children.setdefault(parent, set()).add(child)
+            child = parent
         if entry.kind != "directory" and (old or entry.path in children):
             remove(entry.path)
         if entry.kind == "removed":
@@ -207,12 +218,7 @@ def overlay(layers: Iterable[Iterable[Entry]]) -> Manifest:
         # What a replaced file was hiding must stay hidden when the result is applied to earlier entries.
         if old and old.kind != "directory" == entry.kind:
             removed.append(Entry(entry.path, "removed"))
-        entries[child := entry.path] = _replace_file(old, entry)
-        for parent in iter_parents(entry.path):
-            if parent in entries and entries[parent].kind != "directory":
-                removed.append(Entry(entries.pop(parent).path, "removed"))
-            children.setdefault(parent, set()).add(child)
-            child = parent
+        entries[entry.path] = _replace_file(old, entry)
     return Manifest([*removed, *entries.values()])
 
 
@@ -241,6 +247,7 @@ class FileView:
         for task, manifest in self._layers:
             # `overlay` replaces the files that are written again, because it must see both versions.
             found = found and [entry for entry in found if not _is_removed(entry.path, manifest)]
+            found = found and [e for e in found if e.kind == "directory" or e.path not in manifest.parents]
             found += _assign(task, manifest.select(pattern))
         return [*overlay([found])] if len(self._layers) > 1 and len(found) > 1 else found
 

@@ -48,15 +48,17 @@ def apply(manifest: Manifest, directory: Path) -> None:
 
     for entry in (entry for entry in manifest if entry.kind != "directory"):
         remove(directory / entry.path)
+        # A job removes only what it has, so the parents of a removed path were directories, too.
+        for parent in (directory / name for name in iter_parents(entry.path) if (directory / name).is_file()):
+            parent.unlink()
         if entry.kind == "file":
-            for parent in (directory / name for name in iter_parents(entry.path) if (directory / name).is_file()):
-                parent.unlink()
             (directory / entry.path).parent.mkdir(parents=True, exist_ok=True)
             (directory / entry.path).write_bytes(bytes(entry.size_bytes))
 
 
 @given(st.lists(manifests(), max_size=5), PATTERNS, st.integers(0, 5))
 @example([Manifest([Entry(path, "file")]) for path in ("a/a", "a", "a/b")], "a", 1)
+@example([Manifest([entry]) for entry in (Entry("a", "file"), Entry("a/b", "file"), Entry("a/b", "removed"))], "a", 1)
 def test_view_selects_what_a_glob_finds_in_a_real_directory(layers: list[Manifest], pattern: str, split: int) -> None:
     with tempfile.TemporaryDirectory() as name:
         for layer in layers:
