@@ -269,22 +269,19 @@ async def test_adjacent_tasks_put_unfinished_ones_first(store: Store) -> None:
     await store.read(check)
 
 
-async def test_items_are_counted_by_sample_with_failed_samples_first(store: Store) -> None:
+async def test_items_steps_and_results_leave_out_helper_tasks(store: Store) -> None:
     run = make_run_row().id
     names = ["align[A,1]", "align[A,2]", "align[B%,1]", "merge[A]", "merge[C]", "plot", "plot[inputs][]"]
     rows = [make_task_row(run, n, name=name, state=SUCCEEDED, output="1") for n, name in enumerate(names)]
     await insert_tasks(store, *rows, make_task_row(run, 7, name="merge[B%]", state=TaskState.FAILED))
 
     def check(tx: Transaction) -> None:
-        samples, total, counts = tx.graphs.count_by_sample(run, "", 0, 2)
-        assert (samples, total) == (["B%", "A"], 3)
-        assert [count[:4] for count in counts] == [
-            ("A", "align", "succeeded", 2),
-            ("B%", "align", "succeeded", 1),
-            ("A", "merge", "succeeded", 1),
-            ("B%", "merge", "failed", 1),
+        assert sorted(zip(*tx.graphs.list_items(run, range(3, 9)), strict=True)) == [
+            (3, 3, "merge[A]", "succeeded"),
+            (4, 4, "merge[C]", "succeeded"),
+            (7, 7, "merge[B%]", "failed"),
         ]
-        assert tx.graphs.count_by_sample(run, "%", 0, 2)[:2] == (["B%"], 1)
+        assert tx.graphs.list_items(run, range(5, 7)) == ([], [], [], [])
         assert [name for name, _ in tx.graphs.list_steps(run, 9)] == ["align", "merge"]
         assert [tx.graphs.list_result_numbers(run, steps) for steps in (["merge"], [])] == [[3, 4, 7], [5]]
         assert tx.graphs.list_values(run, [5], with_spec=False) == [(5, "plot", "succeeded", None, None, "1", None)]

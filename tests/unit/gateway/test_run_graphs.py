@@ -1,8 +1,11 @@
-"""Tests for the graph and the timeline of runs that a real scheduler executes."""
+"""Tests for the graph, the timeline and the grid of runs that a real scheduler executes."""
 
 from __future__ import annotations
 
 import json
+from collections import Counter, defaultdict
+from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -19,9 +22,12 @@ from warrener.scheduling.task_groups import group_tasks
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.run_graphs import TimelineRequest, get_graph, get_timeline
 from warrener_services.gateway.routes.tasks import ListTasksRequest, list_tasks
+from warrener_services.gateway.run_graphs import snapshots
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.web.charts.graph import lay_out_graph
 from warrener_services.gateway.web.charts.timeline import render_timeline
+from warrener_services.gateway.web.grids import load_sample_grid
+from warrener_services.gateway.web.pages.run import load_run
 from warrener_services.scheduler.lifecycle import expansion
 
 
@@ -211,8 +217,8 @@ async def test_large_run_is_grouped_by_its_planner(
     monkeypatch.setattr(expansion, "CHUNK_ROWS", 30)
     parts = {f"part_{n}": call() for n in range(70)}
     run = submit_run(harness, {**parts, "m": call(needs=[{"task": "part_0", "on": "failed"}], for_each=[1])})
-    with monkeypatch.context() as patch:
-        patch.delattr(RunGraphQueries, "list_groupable_tasks")
+    with monkeypatch.context() as context:
+        context.delattr(RunGraphQueries, "list_groupable_tasks")
         states = set()
         for _ in range(5):
             harness.advance(seconds=1)
@@ -224,3 +230,56 @@ async def test_large_run_is_grouped_by_its_planner(
     stored = harness.transact(lambda tx: tx.graphs.get_stored_grouping(run))
     assert stored is not None
     assert stored.grouping == group_tasks(harness.transact(lambda tx: tx.graphs.list_groupable_tasks(run))).to_json()
+
+
+def _submit_lanes(harness: SchedulerHarness) -> RunId:
+    """Submit a run in which four samples with two lanes each pass through two steps."""
+    lanes = {"over": [f"{sample},{lane}" for sample in ("Ab", "aC", "d_", "e") for lane in (1, 2)], "key": "item"}
+    tasks = {"align": call(for_each=lanes), "sort": call(needs=[{"task": "align", "each": True}])}
+    run = submit_run(harness, tasks)
+    harness.advance(seconds=1)
+    return run
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_grid_agrees_with_the_task_list_through_failures_and_a_rerun(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(snapshots, "BLOCK_SIZE", 4)
+    rng, run = Random(seed), _submit_lanes(harness)
+    for failure_rate in (0.3, 0):
+        while True:
+            _wait(harness, worker, 1)
+            items = [task for task in (await list_tasks(run, ListTasksRequest(), gateway)).tasks if "[" in task.name]
+            expected = defaultdict[tuple[str, str], Counter[str]](Counter)
+            for item in items:
+                step, sample, _ = item.name.replace("[", ",").split(",")
+                expected[sample, step][item.state] += 1
+            grid, total = await load_sample_grid(gateway, await load_run(gateway, run), "", 0)
+            assert {
+                (row.sample, step): cell.counts for row in grid.rows for step, cell in row.cells.items()
+            } == expected
+            assert (total, grid.columns) == (4, ["align", "sort"])
+            failed = {sample for (sample, _), counts in expected.items() if counts["failed"]}
+            assert {row.sample for row in grid.rows[: len(failed)] if row.note == "no"} == failed
+            if harness.get_run(run).is_finished:
+                break
+            name = rng.choice([item.name for item in items if item.state == "dispatched"])
+            finish_call(harness, worker, name, code=int(rng.random() < failure_rate))
+        _command(harness, run, "rerun")
+    assert {item.state for item in items} == {"succeeded"}
+
+
+async def test_grid_is_searched_and_paged_without_reading_unchanged_items_again(
+    harness: SchedulerHarness, gateway: GatewayContext
+) -> None:
+    run = await load_run(gateway, _submit_lanes(harness))
+    await load_sample_grid(gateway, run, "", 0)
+    with patch.object(RunGraphQueries, "list_items", side_effect=AssertionError):
+        pages = [await load_sample_grid(gateway, run, *query) for query in [("A", 0), ("a", 1), ("_", 0), ("", 9)]]
+    assert [([row.sample for row in grid.rows], total) for grid, total in pages] == [
+        (["Ab", "aC"], 2),
+        (["aC"], 2),
+        (["d_"], 1),
+        ([], 4),
+    ]

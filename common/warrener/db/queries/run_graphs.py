@@ -51,8 +51,8 @@ from warrener.db.queries.tasks import IS_LISTED, build_group_index, parse_condit
 from warrener.db.rows.run_graphs import (
     AttemptColumns,
     GroupStateCount,
+    ItemColumns,
     MapExtent,
-    SampleStateCount,
     TaskGroupingRow,
     TaskValues,
 )
@@ -205,6 +205,14 @@ class RunGraphQueries(BaseQueries):
         ready_s, start_s, end_s = ([time_us * 1e-6 for time_us in values] for values in times_us)
         return AttemptColumns(own_numbers, ready_s, start_s, end_s, states)
 
+    def list_items(self, run: RunId, numbers: range) -> ItemColumns:
+        """Return those of some tasks that are items of a map."""
+        columns = func.coalesce(tasks.c.parent, tasks.c.n), tasks.c.n, tasks.c.name, VISIBLE_STATE
+        query = select(*(_build_array(self._dialect, column) for column in columns))
+        query = query.where(_build_range_condition(tasks), _IS_ITEM, IS_COUNTED, IS_LISTED)
+        row = self._connection.execute(query, _bind_range(run, numbers)).one()
+        return ItemColumns._make(values or [] for values in row)
+
     def list_task_labels(self, run: RunId, numbers: Collection[int]) -> dict[int, tuple[str, str, bool]]:
         """Return the name and the state of a few tasks, and whether they got a cached result, by task number."""
         query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _has_flag(TaskFlag.CACHE_HIT))
@@ -240,37 +248,6 @@ class RunGraphQueries(BaseQueries):
         spec = tasks.c.spec if with_spec else null()
         query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _MESSAGE, spec, tasks.c.output, tasks.c.cause)
         return self._fetch_all(TaskValues, query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers))))
-
-    def count_by_sample(
-        self, run: RunId, search: str, offset: int, limit: int
-    ) -> tuple[list[str], int, list[SampleStateCount]]:
-        """Count the items of a run's maps by *sample*, which is the first part of a key, such as `A` in `align[A,1]`.
-
-        Returns:
-            A page of the samples that contain `search`, failed ones first. The number of all such samples. The counts
-            for that page, in the order of the maps.
-        """
-        step = _cut_at(self._dialect, tasks.c.name, "[")
-        step_and_sample = _cut_at(self._dialect, func.rtrim(tasks.c.name, "]", type_=Text), ",")
-        items = select(
-            func.substr(step_and_sample, func.length(step) + 2, type_=Text).label("sample"),
-            step.label("step"),
-            VISIBLE_STATE.label("state"),
-            _MESSAGE.label("message"),
-            *tasks.c["n", "name", "parent", "cause"],
-        ).where(tasks.c.run == run, _IS_ITEM, IS_COUNTED, IS_LISTED)
-        item = items.subquery().c
-        rank = case(
-            {TaskState.FAILED: 0, TaskState.EXPIRED: 0, TaskState.UPSTREAM_FAILED: 1}, value=item.state, else_=2
-        )
-        page = select(item.sample, func.count().over()).group_by(item.sample).order_by(func.min(rank), func.min(item.n))
-        page = page.where(item.sample.icontains(search, autoescape=True)) if search else page
-        samples = self._fetch_dict(page.offset(offset).limit(limit))
-        groups = item["sample", "step", "state"]
-        counts = select(*groups, func.count(), func.min(item.name), func.min(item.message), item.cause)
-        counts = counts.group_by(*groups, item.cause)
-        counts = counts.where(item.sample.in_([*samples])).order_by(func.min(func.coalesce(item.parent, item.n)))
-        return [*samples], max(samples.values(), default=0), self._fetch_all(SampleStateCount, counts)
 
 
 def _cut_at(dialect: str, text: ColumnElement[str], character: str) -> ColumnElement[str]:

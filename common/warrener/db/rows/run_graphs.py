@@ -84,21 +84,16 @@ class AttemptColumns(NamedTuple):
     states: Sequence[str]
 
 
-class SampleStateCount(NamedTuple):
-    """The items of one map with the same sample, state and cause. `task` and `message` are examples."""
+class ItemColumns(NamedTuple):
+    """Some items of maps as columns, in no particular order.
 
-    sample: str
-    step: str
-    state: str
-    number: int
-    task: str
-    message: str | None
-    cause: str | None
+    `map_numbers` has the task number of each item's map. An item that a workflow function has called has its own.
+    """
 
-    @property
-    def error(self) -> str:
-        """The error in one line."""
-        return summarize_error(self.cause or "", self.message or "")
+    map_numbers: Sequence[int]
+    numbers: Sequence[int]
+    names: Sequence[str]
+    states: Sequence[str]
 
 
 class TaskValues(NamedTuple):

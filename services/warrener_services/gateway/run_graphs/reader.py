@@ -23,11 +23,17 @@ from warrener.db.rows.tasks import GroupMembers
 from warrener.scheduling.task_groups import TaskGrouping, group_tasks
 from warrener_services.gateway.run_graphs.graph import build_graph_view
 from warrener_services.gateway.run_graphs.resources import build_resources_view
-from warrener_services.gateway.run_graphs.snapshots import RunSnapshot, build_members, iter_blocks, refresh_snapshot
+from warrener_services.gateway.run_graphs.snapshots import (
+    BlockItems,
+    RunSnapshot,
+    build_members,
+    iter_blocks,
+    refresh_snapshot,
+)
 from warrener_services.gateway.run_graphs.timeline import TimelineBuilder, TimelineScope, round_elapsed
 
 _CAPACITY_TASKS = 1_000_000
-"""The number of tasks in all cached runs. With its times and two dependencies, a task takes about 60 bytes."""
+"""The number of tasks in all cached runs. A task takes about 60 bytes for the timeline, and 150 for the grid."""
 _RUN_OVERHEAD_TASKS = 10_000
 """The number of tasks that take as much memory as the views of a run."""
 _TIMELINES_PER_RUN = 4
@@ -78,6 +84,12 @@ class RunGraphReader:
             return None
         maps = await self._store.read(lambda tx: tx.graphs.list_maps(run.id))
         return GroupMembers(build_members(grouping, maps), names.index(name))
+
+    async def list_items(self, run: RunRow) -> list[BlockItems]:
+        """Return the items of all maps of a run, in the order of their numbers."""
+        async with self._open(run) as cached:
+            snapshot = await self._refresh(run, cached, with_items=True)
+        return [block.items for block in snapshot.blocks.values() if block.items is not None]
 
     async def get_timeline(
         self, run: RunRow, now: datetime, *, group: str = "", from_s: float | None = None, to_s: float | None = None
@@ -153,9 +165,13 @@ class RunGraphReader:
         tasks = await self._store.read(lambda tx: tx.graphs.list_groupable_tasks(run.id))
         return await asyncio.to_thread(group_tasks, tasks)
 
-    async def _refresh(self, run: RunRow, cached: _CachedRun, *, with_times: bool = False) -> RunSnapshot:
+    async def _refresh(
+        self, run: RunRow, cached: _CachedRun, *, with_times: bool = False, with_items: bool = False
+    ) -> RunSnapshot:
         old = cached.snapshot
-        cached.snapshot = await self._store.read(lambda tx: refresh_snapshot(tx, run, old, with_times=with_times))
+        cached.snapshot = await self._store.read(
+            lambda tx: refresh_snapshot(tx, run, old, with_times=with_times, with_items=with_items)
+        )
         if cached.snapshot is not old:
             cached.resources = None
             cached.timelines.clear()

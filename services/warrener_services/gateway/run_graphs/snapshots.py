@@ -16,7 +16,7 @@ from itertools import compress, groupby, repeat
 from operator import eq
 
 from warrener.db.base import Transaction
-from warrener.db.rows.run_graphs import AttemptColumns, GroupStateCount, MapExtent
+from warrener.db.rows.run_graphs import AttemptColumns, GroupStateCount, ItemColumns, MapExtent
 from warrener.db.rows.runs import RunRow
 from warrener.scheduling.task_groups import NO_GROUP, TaskGrouping
 
@@ -36,12 +36,21 @@ class BlockTimes:
 
 
 @dataclass(frozen=True, slots=True)
+class BlockItems:
+    """The map items of one block, sorted by number, and the *sample* of each: `A` for `align[A]` or `align[A,1]`."""
+
+    columns: ItemColumns
+    samples: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
 class TaskBlock:
-    """What is known about one block of task numbers. Its `times` are read only when they are first needed."""
+    """What is known about one block of task numbers. Its `times` and `items` are read when they are first needed."""
 
     members: bytes
     counts: Sequence[GroupStateCount]
     times: BlockTimes | None = None
+    items: BlockItems | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +109,9 @@ def iter_blocks(members: bytes) -> Iterator[tuple[int, range]]:
             yield index, numbers
 
 
-def refresh_snapshot(tx: Transaction, run: RunRow, old: RunSnapshot, *, with_times: bool) -> RunSnapshot:
+def refresh_snapshot(
+    tx: Transaction, run: RunRow, old: RunSnapshot, *, with_times: bool, with_items: bool
+) -> RunSnapshot:
     """Return a current snapshot of a run. It is `old` itself if nothing has changed.
 
     Args:
@@ -108,6 +119,7 @@ def refresh_snapshot(tx: Transaction, run: RunRow, old: RunSnapshot, *, with_tim
         run: The run, as read in this transaction or before it.
         old: An earlier snapshot, or an empty one with the run's grouping.
         with_times: Whether all blocks must have their `times`.
+        with_items: Whether all blocks must have their `items`.
     """
     finished_at = run.finished_at if run.is_finished else None
     maps, changed = old.maps, dict[int, int]()
@@ -124,9 +136,20 @@ def refresh_snapshot(tx: Transaction, run: RunRow, old: RunSnapshot, *, with_tim
         if with_times and block.times is None:
             attempts = tx.graphs.list_attempt_times(run.id, numbers, run.accepted_at) if block.counts else _NO_ATTEMPTS
             block = replace(block, times=_build_block_times(attempts, members, numbers))
+        if with_items and block.items is None:
+            block = replace(block, items=_build_block_items(tx.graphs.list_items(run.id, numbers)))
         blocks[index] = block
     new = RunSnapshot(old.grouping, members, maps, blocks, cursor, finished_at)
     return old if new == old else new
+
+
+def _build_block_items(items: ItemColumns) -> BlockItems:
+    """Sort the items and find their samples. Equal texts are shared, because the result stays in memory."""
+    order = sorted(range(len(items.numbers)), key=items.numbers.__getitem__)
+    map_numbers, numbers, names, states = ItemColumns._make([column[row] for row in order] for column in items)
+    samples = [sys.intern(name.rstrip("]").partition("[")[2].partition(",")[0]) for name in names]
+    columns = ItemColumns(array("i", map_numbers), array("i", numbers), names, [*map(sys.intern, states)])
+    return BlockItems(columns, samples)
 
 
 def _build_block_times(attempts: AttemptColumns, members: bytes, numbers: range) -> BlockTimes:

@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from itertools import chain, compress
+from typing import NamedTuple
 
 from warrener.api.runs import RunPage, RunView
-from warrener.core.ids import RunId
+from warrener.core.task_states import TaskState
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.run_graphs import get_graph
 from warrener_services.gateway.run_graphs.graph import STATE_PRECEDENCE, parse_state
+from warrener_services.gateway.run_graphs.snapshots import BlockItems
 from warrener_services.gateway.web.formatting import FAILED_STATES
 
 SAMPLES_PER_PAGE = 50
 _MAX_COLUMNS = 24
 _MAX_COUNTED_TASKS = 100_000
 """A page of runs ends once they have this many tasks, because each may have to be counted."""
+
+
+class _Item(NamedTuple):
+    n: int
+    name: str
+    state: TaskState
 
 
 @dataclass
@@ -54,19 +65,43 @@ class Grid:
 
 async def load_sample_grid(gateway: GatewayContext, run: RunView, search: str, offset: int) -> tuple[Grid, int]:
     """Return a page of the samples whose names contain `search`, failed ones first, and the number of all of them."""
-    samples, total, counts = await gateway.read(
-        lambda tx: tx.graphs.count_by_sample(RunId(run.id), search, offset, SAMPLES_PER_PAGE)
+    stored = await gateway.read(lambda tx: find_run(tx, run.id))
+    blocks = await gateway.graphs.list_items(stored)
+    samples = await asyncio.to_thread(_sort_samples, blocks, search)
+    rows = {sample: Row(run, sample) for sample in samples[offset : offset + SAMPLES_PER_PAGE]}
+    cells = await asyncio.to_thread(_group_items, blocks, rows)
+    failed_rows: dict[int, Row] = {}
+    for (sample, step), items in cells.items():
+        cell = rows[sample].cells[step] = Cell(Counter(item.state for item in items))
+        if failed := next((item for item in items if item.state in FAILED_STATES), None):
+            cell.task, failed_rows[failed.n] = failed.name, rows[sample]
+        elif len(items) == 1:
+            cell.task = items[0].name
+    for task in sorted(await gateway.read(lambda tx: tx.graphs.list_values(stored.id, failed_rows, with_spec=False))):
+        failed_rows[task.n].note = failed_rows[task.n].note or task.error
+    return Grid([*rows.values()], [step for _, step in cells]), len(samples)
+
+
+def _sort_samples(blocks: Sequence[BlockItems], search: str) -> list[str]:
+    """Return the samples that contain `search`: failed ones, those that a failure has blocked, and then the others."""
+    samples = dict.fromkeys(chain.from_iterable(block.samples for block in blocks), 2)
+    for rank, states in ((1, {TaskState.UPSTREAM_FAILED}), (0, {*FAILED_STATES})):
+        for block in blocks:
+            samples |= dict.fromkeys(compress(block.samples, map(states.__contains__, block.columns.states)), rank)
+    search = search.lower()
+    return sorted((sample for sample in samples if search in sample.lower()), key=samples.__getitem__)
+
+
+def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict[tuple[str, str], list[_Item]]:
+    """Return the items of some samples by sample and step, in the order of the maps."""
+    found = chain.from_iterable(
+        compress(zip(*block.columns, block.samples, strict=True), map(samples.__contains__, block.samples))
+        for block in blocks
     )
-    rows = {sample: Row(run, sample) for sample in samples}
-    for count in counts:
-        row = rows[count.sample]
-        cell = row.cells.setdefault(count.step, Cell())
-        cell.counts[parse_state(count.state)] += count.number
-        if count.state in FAILED_STATES:
-            cell.task, row.note = count.task, row.note or count.error
-        elif cell.state not in FAILED_STATES:
-            cell.task = count.task if cell.counts.total() == 1 else None
-    return Grid([*rows.values()], [count.step for count in counts]), total
+    cells = defaultdict[tuple[str, str], list[_Item]](list)
+    for _, n, name, state, sample in sorted(found):
+        cells[sample, name.partition("[")[0]].append(_Item(n, name, parse_state(state)))
+    return cells
 
 
 async def load_run_grid(gateway: GatewayContext, page: RunPage) -> tuple[Grid, str | None]:
