@@ -128,7 +128,7 @@ async def _measure_paint(options: UiOptions, directory: Path) -> AsyncIterator[M
 
     async with _create_installation(options.mode, directory, write) as installation:
         (_key, tiny), *measured = runs.items()
-        for view in _VIEWS:
+        for view in (*_VIEWS, "grid"):
             async with _start_services(installation) as (server, _), _open_page(server) as page:
                 started_ms = time.time() * 1000
                 await log_in(page, server.client, f"/runs/{tiny}?view={view}")
