@@ -200,7 +200,7 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
 
 def _check_across_groups(config: AutoscalerConfig) -> Iterator[ValidationProblem]:
     """Yield problems with group names, and conflicts between groups."""
-    served: dict[tuple[str, str | None], str] = {}
+    served: dict[tuple[str, str, str | None], str] = {}
     for name, group in config.groups.items():
         if not is_valid_name(name) or len(name) > _MAX_GROUP_NAME_CHARS:
             yield ValidationProblem(
@@ -209,7 +209,7 @@ def _check_across_groups(config: AutoscalerConfig) -> Iterator[ValidationProblem
                 "and must not start or end with -",
             )
         for task_queue in group.serves:
-            other = served.setdefault((task_queue, group.site), name)
+            other = served.setdefault((group.pool, task_queue, group.site), name)
             if other != name:
                 yield ValidationProblem(
                     ("groups", name, "serves"),

@@ -82,6 +82,14 @@ def test_invalid_config_error_describes_problem(tmp_path: Path, old: str, new: s
     assert description in str(caught.value)
 
 
+def test_groups_of_different_pools_may_serve_the_same_queue(tmp_path: Path) -> None:
+    text = GOOD.replace("serves: [call.images, call.text]\n    site: east", "serves: job\n    pool: lab")
+    assert [(group.pool, group.serves) for group in read(tmp_path, text).groups.values()] == [
+        ("default", ("job",)),
+        ("lab", ("job",)),
+    ]
+
+
 def test_error_names_missing_file(tmp_path: Path) -> None:
     with pytest.raises(InvalidSettingsError, match=r"nowhere\.yaml: cannot be read: No such file"):
         read_autoscaler_config(tmp_path / "nowhere.yaml")
