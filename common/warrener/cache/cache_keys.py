@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -59,7 +58,6 @@ _PART_BY_FIELD = {
 }
 """The part that each field of a spec belongs to. All other fields belong to the command."""
 _FILE_PREFIX, _UPSTREAM_PREFIX = "file:", "needs:"
-_RESOURCE_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:CPUS|MEMORY|GPUS)")
 _MAX_KEY_LENGTH = 2_000
 _MAX_NAMED_CHANGES = 3
 _dump_sorted = json.JSONEncoder(sort_keys=True).encode
@@ -181,8 +179,6 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
     if "function" in body or ("items" in body and "code" in body):  # A stage task may copy any uploaded file.
         parts["code"] = body.get("fingerprint") or body.get("code")
     texts = {name: _dump_sorted(part) for name, part in parts.items() if part is not None}
-    if any(map(_RESOURCE_ENV_VAR_PATTERN.search, texts.values())):
-        texts["resources"] = _dump_sorted(body.get("resources"))
     if not body.get("directory"):
         return texts
     # The workflow's directory can be moved. Its files count by their contents.
