@@ -2,5 +2,5 @@
 
 `generator` generates workflows, `interpreter` computes the results of a fresh run, `cluster` runs them on the real
 gateway, scheduler and event processor, `scenario` plays the workers and the operator, and `properties` checks what
-happens. Decision record 051 explains the design.
+happens. `docs/decisions/testing.md` explains the design.
 """

@@ -1,4 +1,4 @@
-"""The sandbox in which a worker with the setting `sandbox` runs its users' code. Decision record 126 has the design.
+"""The sandbox in which a worker with the setting `sandbox` runs its users' code.
 
 A sandbox starts empty. It gets the system's software, its project's staging roots, and the directories of its own
 attempt. Bubblewrap follows links in the source of a mount, so no source may be below a directory that a job can write.

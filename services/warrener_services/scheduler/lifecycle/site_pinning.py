@@ -1,7 +1,6 @@
 """Pins runs to sites, decides where each task must run, and handles runs whose site is unavailable.
 
-`state/workers/site_directory_conflicts.py` describes stable and current locations. Decision record 040 explains the
-design.
+`state/workers/site_directory_conflicts.py` describes stable and current locations.
 
 The first task that uses files pins its run to the site where it runs. If that task is lost with its host and no other
 task has succeeded there, the run needs nothing from the site. It is then unpinned, so that another site can take it.
