@@ -273,7 +273,8 @@ async def test_items_steps_and_results_leave_out_helper_tasks(store: Store) -> N
     run = make_run_row().id
     names = ["align[A,1]", "align[A,2]", "align[B%,1]", "merge[A]", "merge[C]", "plot", "plot[inputs][]"]
     rows = [make_task_row(run, n, name=name, state=SUCCEEDED, output="1") for n, name in enumerate(names)]
-    await insert_tasks(store, *rows, make_task_row(run, 7, name="merge[B%]", state=TaskState.FAILED))
+    helper = make_task_row(run, 8, name="merge[A][recreate]", flags=TaskFlag.HELPER)
+    await insert_tasks(store, *rows, make_task_row(run, 7, name="merge[B%]", state=TaskState.FAILED), helper)
 
     def check(tx: Transaction) -> None:
         assert sorted(zip(*tx.graphs.list_items(run, range(3, 9)), strict=True)) == [

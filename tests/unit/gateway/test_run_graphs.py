@@ -270,6 +270,19 @@ async def test_grid_agrees_with_the_task_list_through_failures_and_a_rerun(
     assert {item.state for item in items} == {"succeeded"}
 
 
+async def test_grid_shows_the_error_of_the_first_failed_column(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    tasks = {"pre": call(), "first": call(needs=["pre"], for_each=[0]), "second": call(for_each=[0])}
+    run = submit_run(harness, tasks)
+    finish_call(harness, worker, "pre")
+    _wait(harness, worker, 1)
+    for name in ("first[0]", "second[0]"):
+        harness.deliver(worker.report(harness.last_dispatch(name), AttemptOutcome.FAILED, cause="exit", message=name))
+    grid, _ = await load_sample_grid(gateway, await load_run(gateway, run), "", 0)
+    assert (grid.columns, [row.note for row in grid.rows]) == (["first", "second"], ["first[0]"])
+
+
 async def test_grid_is_searched_and_paged_without_reading_unchanged_items_again(
     harness: SchedulerHarness, gateway: GatewayContext
 ) -> None:

@@ -147,7 +147,7 @@ def _build_block_items(items: ItemColumns) -> BlockItems:
     """Sort the items and find their samples. Equal texts are shared, because the result stays in memory."""
     order = sorted(range(len(items.numbers)), key=items.numbers.__getitem__)
     map_numbers, numbers, names, states = ItemColumns._make([column[row] for row in order] for column in items)
-    samples = [sys.intern(name.rstrip("]").partition("[")[2].partition(",")[0]) for name in names]
+    samples = [sys.intern(name.partition("[")[2].partition("]")[0].partition(",")[0]) for name in names]
     columns = ItemColumns(array("i", map_numbers), array("i", numbers), names, [*map(sys.intern, states)])
     return BlockItems(columns, samples)
 

@@ -10,6 +10,7 @@ from itertools import chain, compress
 from typing import NamedTuple
 
 from warrener.api.runs import RunPage, RunView
+from warrener.core.task_kinds import get_map_name
 from warrener.core.task_states import TaskState
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
@@ -32,10 +33,11 @@ class _Item(NamedTuple):
 
 @dataclass
 class Cell:
-    """The tasks of one row in one column. `task` is the one to open, if that is known."""
+    """The tasks of one row in one column. `task` is the one to open, or else `prefix` starts the names of all."""
 
     counts: Counter[str] = field(default_factory=Counter)
     task: str | None = None
+    prefix: str = ""
 
     @property
     def state(self) -> str:
@@ -70,15 +72,18 @@ async def load_sample_grid(gateway: GatewayContext, run: RunView, search: str, o
     samples = await asyncio.to_thread(_sort_samples, blocks, search)
     rows = {sample: Row(run, sample) for sample in samples[offset : offset + SAMPLES_PER_PAGE]}
     cells = await asyncio.to_thread(_group_items, blocks, rows)
-    failed_rows: dict[int, Row] = {}
+    first_failures: dict[str, int] = {}
     for (sample, step), items in cells.items():
         cell = rows[sample].cells[step] = Cell(Counter(item.state for item in items))
+        cell.prefix = items[0].name[: items[0].name.index("[") + len(sample) + 2]  # Such as `align[A,`.
         if failed := next((item for item in items if item.state in FAILED_STATES), None):
-            cell.task, failed_rows[failed.n] = failed.name, rows[sample]
+            cell.task = failed.name
+            first_failures.setdefault(sample, failed.n)
         elif len(items) == 1:
             cell.task = items[0].name
-    for task in sorted(await gateway.read(lambda tx: tx.graphs.list_values(stored.id, failed_rows, with_spec=False))):
-        failed_rows[task.n].note = failed_rows[task.n].note or task.error
+    failed_rows = {n: rows[sample] for sample, n in first_failures.items()}
+    for task in await gateway.read(lambda tx: tx.graphs.list_values(stored.id, failed_rows, with_spec=False)):
+        failed_rows[task.n].note = task.error
     return Grid([*rows.values()], [step for _, step in cells]), len(samples)
 
 
@@ -88,8 +93,8 @@ def _sort_samples(blocks: Sequence[BlockItems], search: str) -> list[str]:
     for rank, states in ((1, {TaskState.UPSTREAM_FAILED}), (0, {*FAILED_STATES})):
         for block in blocks:
             samples |= dict.fromkeys(compress(block.samples, map(states.__contains__, block.columns.states)), rank)
-    search = search.lower()
-    return sorted((sample for sample in samples if search in sample.lower()), key=samples.__getitem__)
+    search = search.casefold()
+    return sorted((sample for sample in samples if search in sample.casefold()), key=samples.__getitem__)
 
 
 def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict[tuple[str, str], list[_Item]]:
@@ -100,7 +105,7 @@ def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict
     )
     cells = defaultdict[tuple[str, str], list[_Item]](list)
     for _, n, name, state, sample in sorted(found):
-        cells[sample, name.partition("[")[0]].append(_Item(n, name, parse_state(state)))
+        cells[sample, get_map_name(name)].append(_Item(n, name, parse_state(state)))
     return cells
 
 

@@ -555,3 +555,35 @@ async def test_failed_item_shows_its_last_line_of_stderr(ui_server: UiServer, vi
     await wait_for_run(ui_server.client, run.id, "failed")
     page = await ui_server.fetch(f"/runs/{run.id}?view={view}")
     assert list_texts(page, "td.fill") == ["truncated record (exit code 1)"]
+
+
+NESTED = """\
+from warrener import task, workflow
+
+@task
+def fit(region: str) -> None:
+    assert region != "south"
+
+@workflow
+def study(region: str) -> None:
+    fit.map(["a", "b"])
+    fit(region)
+
+@workflow
+def regions() -> None:
+    study.map(["north", "south"])
+"""
+
+
+@pytest.mark.slow
+async def test_grid_has_a_row_for_each_call_of_a_mapped_workflow(ui_server: UiServer, tmp_path: Path):
+    (tmp_path / "regions.py").write_text(NESTED)
+    run = (await ui_server.client.submit(f"{tmp_path}/regions.py:regions")).id
+    await wait_for_run(ui_server.client, run, "failed")
+    page = await ui_server.fetch(get_link(await ui_server.fetch(f"/runs/{run}"), "a[href$='view=grid']"))
+    assert list_texts(page, ".grid tbody th") == ["south", "north"]
+    assert list_texts(page, ".grid thead .step") == ["study.fit", "study.fit-2"]
+    assert get_link(page, ".grid .state-failed") == build_task_path(run, "study[south].fit-2")
+    listed = await ui_server.fetch(get_link(page, ".grid tr:last-child a"))
+    assert "study[north].fit[b]" in listed.text
+    assert "study[south].fit[b]" not in listed.text
