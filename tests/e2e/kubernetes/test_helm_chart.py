@@ -175,8 +175,9 @@ def check_lifecycle(release: Release, database_url: str, mail: MailServer, direc
     finally:
         namespace.cluster.ctr("tasks", "resume", container)
 
-    release.helm("uninstall", "warrener", "--wait", "--cascade=foreground")
-    assert namespace.list_objects("all,poddisruptionbudgets") == []
+    # With `--wait`, Helm 4 sometimes stops watching early, and then fails because an object is still terminating.
+    release.helm("uninstall", "warrener", "--cascade=foreground")
+    wait_until_sync(lambda: namespace.list_objects("all,poddisruptionbudgets"), lambda left: not left, timeout_s=300)
     assert release.get_object("secret/warrener-keys")["data"] == keys
 
 
