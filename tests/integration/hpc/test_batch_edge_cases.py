@@ -9,6 +9,7 @@ import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -552,16 +553,20 @@ async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart
     assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == result
 
 
-async def test_refused_attempt_stays_refused_after_worker_restart(slurm, make_target, job) -> None:
+async def test_refused_attempt_stays_refused_after_worker_restart(slurm, make_target, job, tmp_path) -> None:
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
         first = make_target()
-        started = await start_job(first, job("true", timeout_s=3600))
+        started = await start_job(first, job("touch", "ran", timeout_s=3600))
         result = await wait_for_end(first, started)
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
     assert result.stop_reason == "rejected"
-    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == result
+    # Without the limit, Slurm gives the job a node unless it has been cancelled already. Its command must not run.
+    await wait_until(lambda: not slurm.run("squeue", "-h"))
+    again = await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started)
+    assert replace(again, node="") == result
+    assert not (tmp_path / "run" / "ran").exists()
 
 
 async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, make_target, job) -> None:
