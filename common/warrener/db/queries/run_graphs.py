@@ -99,7 +99,7 @@ def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
 
 _STARTED_AT = _as_number(tasks.c.started_at)
 _IS_ITEM = tasks.c.name.endswith("]")
-_IS_SHOWN = IS_LISTED & ~_has_flag(TaskFlag.HELPER)
+_IS_VISIBLE = IS_LISTED & ~_has_flag(TaskFlag.HELPER)
 _MESSAGE = shorten_message(tasks.c.message)
 _SELECT_MAPS = (
     select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])
@@ -210,7 +210,7 @@ class RunGraphQueries(BaseQueries):
         """Return those of some tasks that are items of a map, or that a mapped workflow function has called."""
         columns = func.coalesce(tasks.c.parent, tasks.c.n), tasks.c.n, tasks.c.name, VISIBLE_STATE
         query = select(*(_build_array(self._dialect, column) for column in columns))
-        query = query.where(_build_range_condition(tasks), tasks.c.name.contains("["), IS_COUNTED, _IS_SHOWN)
+        query = query.where(_build_range_condition(tasks), tasks.c.name.contains("["), IS_COUNTED, _IS_VISIBLE)
         row = self._connection.execute(query, _bind_range(run, numbers)).one()
         return ItemColumns._make(values or [] for values in row)
 
@@ -232,7 +232,7 @@ class RunGraphQueries(BaseQueries):
     def list_steps(self, run: RunId, limit: int) -> list[tuple[str, bool]]:
         """Return the name of each map that has items, and whether a workflow function has called it."""
         step = _cut_at(self._dialect, tasks.c.name, "[")
-        query = select(step, func.min(tasks.c.parent)).where(tasks.c.run == run, _IS_ITEM, IS_COUNTED, _IS_SHOWN)
+        query = select(step, func.min(tasks.c.parent)).where(tasks.c.run == run, _IS_ITEM, IS_COUNTED, _IS_VISIBLE)
         query = query.group_by(step).order_by(func.min(tasks.c.n)).limit(limit)
         return [(name, parent is None) for name, parent in self._connection.execute(query)]
 
@@ -241,7 +241,7 @@ class RunGraphQueries(BaseQueries):
         is_wanted = _IS_ITEM & _cut_at(self._dialect, tasks.c.name, "[").in_(sorted(steps)) & IS_COUNTED
         if not steps:  # The first task may be a workflow function, which is not counted.
             is_wanted = ~_IS_ITEM & (IS_COUNTED | (tasks.c.n == 0)) & (tasks.c.output != "null")
-        query = select(_build_array(self._dialect, tasks.c.n)).where(tasks.c.run == run, is_wanted, _IS_SHOWN)
+        query = select(_build_array(self._dialect, tasks.c.n)).where(tasks.c.run == run, is_wanted, _IS_VISIBLE)
         return sorted(self._connection.scalar(query) or ())
 
     def list_values(self, run: RunId, numbers: Collection[int], *, with_spec: bool) -> list[TaskValues]:
