@@ -183,7 +183,7 @@ def _parse_version(text: str) -> tuple[int, int]:
 
 
 _STORE_SUBJECT = "store"
-_MIN_POSTGRESQL_VERSION = 14
+_MIN_POSTGRESQL_VERSION = 15
 _MAX_CLOCK_SKEW_S = 2.0
 _UNSAFE_SETTINGS = {"fsync": ("off",), "synchronous_commit": ("off",), "full_page_writes": ("off",)}
 """PostgreSQL settings with which it can acknowledge commits that are not safely on disk."""
@@ -231,9 +231,8 @@ def evaluate_store(diagnostics: StoreDiagnostics) -> Iterator[DoctorFinding]:
 def _evaluate_postgresql(diagnostics: StoreDiagnostics) -> Iterator[DoctorFinding]:
     major = int(re.sub(r"\D.*", "", diagnostics.version) or 0)  # Handles "15.18 (Debian)" and "17beta1".
     if major < _MIN_POSTGRESQL_VERSION:
-        yield warning(
-            _STORE_SUBJECT, f"PostgreSQL {major} is older than the tested versions", "upgrade it to 14 or newer"
-        )
+        advice = f"upgrade it to {_MIN_POSTGRESQL_VERSION} or newer"
+        yield warning(_STORE_SUBJECT, f"PostgreSQL {major} is older than the tested versions", advice)
     for name, unsafe_values in _UNSAFE_SETTINGS.items():
         if diagnostics.settings.get(name) in unsafe_values:
             yield fault(

@@ -103,7 +103,7 @@ def test_remedy_for_missing_exchanges_is_to_start_a_scheduler() -> None:
     assert "start a scheduler" in found.remedy
 
 
-@pytest.mark.parametrize("version", ["14", "15.18 (Debian 15.18-1)", "17beta1", "18devel"])
+@pytest.mark.parametrize("version", ["15", "15.18 (Debian 15.18-1)", "17beta1", "18devel"])
 def test_supported_database_version_is_ok(version: str) -> None:
     assert (
         get_worst_finding(broker_and_database.evaluate_store(replace(STORE, version=version))).status
@@ -118,7 +118,7 @@ def test_supported_database_version_is_ok(version: str) -> None:
         (replace(STORE, revision=4), DoctorCheckStatus.OK, "will migrate it to 5"),
         (replace(STORE, settings={"fsync": "off"}), DoctorCheckStatus.FAULT, "fsync is off"),
         (replace(STORE, settings={"synchronous_commit": "off"}), DoctorCheckStatus.FAULT, "may lose accepted runs"),
-        (replace(STORE, version="12.1"), DoctorCheckStatus.WARNING, "PostgreSQL 12"),
+        (replace(STORE, version="14.1"), DoctorCheckStatus.WARNING, "PostgreSQL 14"),
         (replace(STORE, clock_skew_s=-40.0), DoctorCheckStatus.WARNING, "40.0 s behind"),
         (replace(STORE, clock_skew_s=3.0), DoctorCheckStatus.WARNING, "3.0 s ahead of"),
     ],
