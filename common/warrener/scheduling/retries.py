@@ -323,6 +323,14 @@ class RetryPolicy(ShortFormModel):
         retried: Collection[str] = defaults if self.on is None else self.on
         return not names.isdisjoint(retried) and names.isdisjoint(self.not_on)
 
+    def may_retry(self, name: str) -> bool:
+        """Return whether any failure that matches a name such as `oom`, `exit` or `exit:3` is retryable."""
+        return any(
+            name in get_failure_names(cause, code) and self.should_retry(cause, code)
+            for cause in COUNTED_CAUSES
+            for code in (range(1, _MAX_EXIT_CODE + 1) if cause in _CAUSES_WITH_EXIT_CODE else (None,))
+        )
+
     def compute_amount(
         self, resource: GrowableResource, initial: float, failed: Iterable[FailureNames]
     ) -> float | None:

@@ -30,7 +30,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.joins import FAILURE_CONDITIONS
 from warrener.scheduling.limits import merge_limit_uses
-from warrener.scheduling.retries import RetryPolicy, RetryResourceGrowth
+from warrener.scheduling.retries import RESOURCE_BY_CAUSE, RetryPolicy, RetryResourceGrowth
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.spec.base import (
@@ -140,6 +140,18 @@ class TaskKindSpecParser:
         if task.timeout and isinstance(steps, tuple) and steps[0] <= task.timeout.total_seconds():
             message = "the first step must be longer than the task's timeout, which applies to the first attempt"
             self.problems.append(ValidationProblem((*path, "retries", "grow", "timeout"), message))
+
+    def validate_retry_causes(self, policy: RetryPolicy, retry: Json, path: JsonPath, *, has_auto_memory: bool) -> None:
+        """Check that the task retries the cause of each entry in its own `retries.grow` and `retries.change`."""
+        if not isinstance(retry, dict) or (policy.on is None and not policy.not_on):
+            return
+        if has_auto_memory and policy.on is not None:  # `memory: auto` retries this cause unless `not_on` lists it.
+            policy = policy.model_copy(update={"on": (*policy.on, "oom")})
+        entries = [("grow", name, cause) for cause, name in RESOURCE_BY_CAUSE.items() if getattr(policy.grow, name, 0)]
+        for setting, key, cause in (*entries, *(("change", cause, cause) for cause in policy.change)):
+            if setting in retry and not policy.may_retry(cause):
+                message = f"has no effect, because '{cause}' is not retried; list it in retries.on, and not in not_on"
+                self.problems.append(ValidationProblem((*path, "retries", setting, key), message))
 
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
         """Validate a section except for its templated values, and return whether it is valid."""
@@ -317,6 +329,7 @@ class TaskParser:
         data = parse_task_data(task, fields, kind, path, self.problems)
         spec = apply_data_settings(spec, kind, data)
         spec_parser.validate_retry_growth(task, spec, fields.get("retries"), path, has_auto_memory=has_auto_memory)
+        spec_parser.validate_retry_causes(task.retries, fields.get("retries"), path, has_auto_memory=has_auto_memory)
         if not isinstance(spec.get("resources", {}), dict):
             message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
             self.problems.append(ValidationProblem((*path, "resources"), message))

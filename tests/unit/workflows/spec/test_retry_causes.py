@@ -36,3 +36,58 @@ def test_not_on_accepts_only_same_causes_as_on():
 def test_malformed_retry_raises_validation_error(wrong):
     with pytest.raises(InvalidWorkflowError):
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": wrong}})
+
+
+MORE_MEMORY = {"grow": {"memory": "2x"}}
+MORE_TIME = {"grow": {"timeout": "2x"}}
+
+
+def change_after(cause):
+    return {"change": {cause: {"solver": "robust"}}}
+
+
+def parse_with_retries(default, own, memory="1GiB"):
+    task = {"shell": "echo {{ params.solver }}", "timeout": 60, "resources": {"memory": memory}, "retries": own}
+    return WorkflowDefinition.parse(
+        {"workflow": "w", "params": {"solver": "quick"}, "defaults": {"retries": default}, "tasks": {"a": task}}
+    )
+
+
+@pytest.mark.parametrize(
+    ("default", "own", "location", "cause"),
+    [
+        (2, {"on": ["exit"], **MORE_MEMORY}, "tasks.a.retries.grow.memory", "oom"),
+        (2, {"not_on": ["timeout"], **MORE_TIME}, "tasks.a.retries.grow.timeout", "timeout"),
+        (2, {"on": ["exit"], **change_after("oom")}, "tasks.a.retries.change.oom", "oom"),
+        (2, {"on": ["exit:4"], **change_after("exit:3")}, "tasks.a.retries.change", "exit:3"),
+        (2, {"not_on": ["exit:3"], **change_after("exit:3")}, "tasks.a.retries.change", "exit:3"),
+        ({"on": ["exit"]}, MORE_MEMORY, "tasks.a.retries.grow.memory", "oom"),
+    ],
+)
+def test_adjustment_for_a_cause_that_is_not_retried_is_rejected(default, own, location, cause):
+    with pytest.raises(InvalidWorkflowError) as caught:
+        parse_with_retries(default, own)
+    (problem,) = caught.value.problems
+    assert problem.startswith(location)
+    assert f"has no effect, because '{cause}' is not retried; list it in retries.on" in problem
+
+
+@pytest.mark.parametrize(
+    ("default", "own"),
+    [
+        (2, {"on": ["oom"], **MORE_MEMORY}),
+        (2, {"on": ["exit"], **change_after("exit:3")}),
+        (2, {"on": ["exit:3"], **change_after("exit")}),
+        (2, {"on": ["after"], **change_after("exit:3")}),
+        (2, {"not_on": ["exit:3"], **change_after("exit")}),
+        (MORE_MEMORY, {"not_on": ["oom"]}),
+    ],
+)
+def test_adjustment_is_accepted_if_it_can_apply_or_is_inherited(default, own):
+    parse_with_retries(default, own)
+
+
+def test_automatic_memory_grows_unless_not_on_excludes_it():
+    parse_with_retries(0, {"on": ["exit"], **MORE_MEMORY}, memory="auto")
+    with pytest.raises(InvalidWorkflowError, match="'oom' is not retried"):
+        parse_with_retries(0, {"not_on": ["oom"], **MORE_MEMORY}, memory="auto")
