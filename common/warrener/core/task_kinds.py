@@ -63,7 +63,7 @@ def is_environment_task(name: str) -> bool:
 
 def get_map_name(call: str) -> str:
     """Return the name that a workflow function's call shares with the other items of its map: `fit` for `fit[7]`."""
-    return re.sub(r"\[[^\]]*\]", "", call)
+    return re.sub(r"\[[^\]]*\]?", "", call)
 
 
 def get_function_name(call: str) -> str:
