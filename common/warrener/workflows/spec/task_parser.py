@@ -150,7 +150,10 @@ class TaskKindSpecParser:
         entries = [("grow", name, cause) for cause, name in RESOURCE_BY_CAUSE.items() if getattr(policy.grow, name, 0)]
         for setting, key, cause in (*entries, *(("change", cause, cause) for cause in policy.change)):
             if setting in retry and not policy.may_retry(cause):
-                message = f"has no effect, because '{cause}' is not retried; list it in retries.on, and not in not_on"
+                message = (
+                    f"has no effect, because '{cause}' is not retried; "
+                    f"add '{cause}' to retries.on, or remove it from retries.not_on"
+                )
                 self.problems.append(ValidationProblem((*path, "retries", setting, key), message))
 
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:

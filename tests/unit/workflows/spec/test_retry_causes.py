@@ -69,7 +69,7 @@ def test_adjustment_for_a_cause_that_is_not_retried_is_rejected(default, own, lo
         parse_with_retries(default, own)
     (problem,) = caught.value.problems
     assert problem.startswith(location)
-    assert f"has no effect, because '{cause}' is not retried; list it in retries.on" in problem
+    assert f"has no effect, because '{cause}' is not retried; add '{cause}' to retries.on" in problem
 
 
 @pytest.mark.parametrize(
