@@ -137,7 +137,8 @@ def open_tcp_socket(
     Raises:
         InvalidSettingsError: If the address cannot be bound.
     """
-    with socket.socket(family, socket.SOCK_STREAM) as sock:
+    # asyncio sets TCP_NODELAY only if the protocol is named. Without it, a response's body waits for a delayed ACK.
+    with socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             sock.bind(address)
