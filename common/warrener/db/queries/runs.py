@@ -186,6 +186,7 @@ _SELECT_ANNOTATIONS = (
     select(run_annotations).where(run_annotations.c.run == bindparam("run")).order_by(run_annotations.c.n)
 )
 _RUN_STATES = frozenset(RunState)
+_MAX_NEWER_RUNS = 1_000
 _HAS_ENDED = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
 """The condition that a run has ended. A finished run that is paused is being reopened."""
 _HAS_STARTED = select(
@@ -431,6 +432,12 @@ class RunQueries(BaseQueries):
         for column, value in ((runs.c.owner, owner), (runs.c.project, project)):
             query = query if value is None else query.where(build_filter_key(column) == value)
         return self._fetch_first(_to_run_row, query.order_by(build_filter_key(_CREATED).desc()))
+
+    def get_latest_finished(self) -> RunRow | None:
+        """Return the newest finished run that is not a child run, unless very many unfinished ones are newer."""
+        query = select(*runs.c["id", "finished_at"]).where(runs.c.parent.is_(None)).order_by(_CREATED.desc())
+        newest = self._fetch_dict(self._filter_visible(query, runs.c.project).limit(_MAX_NEWER_RUNS))
+        return next((self.load([run]).get(run) for run, finished_at in newest.items() if finished_at), None)
 
     def list_annotations(self, run: RunId) -> Sequence[RunTagOrNoteRow]:
         """Return a run's note, followed by its tags."""

@@ -59,6 +59,7 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     render_state,
 )
+from warrener_services.cli.latest_link import set_link
 from warrener_services.cli.local_settings import read_settings
 
 EXIT_RUN_FAILED, EXIT_INTERRUPTED = 1, 130
@@ -399,12 +400,8 @@ def _get_run_directory(client: Client, run: RunDetailView, state_dir: Path | Non
 def _link_latest(client: Client, run: RunDetailView, directory: str | None) -> str | None:
     """Point a local server's `latest` to a run's directory if it is the newest run, and return the path to show."""
     session = client._connection.local_session  # noqa: SLF001
-    if session and session.state_dir and client.get_status("last", max_tasks=0).id == run.id:
-        with suppress(OSError):
-            (link := session.state_dir / "latest").unlink(missing_ok=True)
-            if directory:
-                link.symlink_to(os.path.relpath(Path(directory).resolve(), link.parent.resolve()))
-                return str(link)
+    if session and session.state_dir and run.finished_at and client.get_status("last", max_tasks=0).id == run.id:
+        return set_link(session.state_dir, directory, run.finished_at)
     return directory
 
 

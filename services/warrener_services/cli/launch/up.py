@@ -56,6 +56,7 @@ from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.ui_address import find_ui_url
 from warrener.scheduling.placement.resources import MIB
 from warrener_services.cli.generated_code import speed_up_imports
+from warrener_services.cli.latest_link import LATEST_LINK, remove_outdated_link
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
@@ -122,6 +123,7 @@ _JOB_VARIABLES = (
 )
 """The variables that mark a CI job or a batch job, which should leave no process behind."""
 _ALERTS_DELAY_S, _MAX_UNPROCESSED_ALERTS = 5.0, 100
+_LATEST_LINK_POLL_S = 1.0
 _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
 _LINK_TIMEOUT_S = 5.0
@@ -386,6 +388,7 @@ class _OnDemandServices:
         """Start and stop the services as the clients require, until it is time to exit."""
         control, idle_timeout_s = self._control, self.settings.idle_timeout.total_seconds()
         greeting = self._build_greeting(0, has_interrupted_runs=await _has_unfinished(self._store, None))
+        await self._check_latest_link()
         while min_slots := await control.wait_for_work(idle_timeout_s, greeting):
             local, self._started_at = get_local_settings(self.settings, min_slots), datetime.now(UTC)
             try:
@@ -414,6 +417,7 @@ class _OnDemandServices:
         # The workers stop first, so that the scheduler receives their last reports.
         async with _ServiceGroup() as services, _ServiceGroup() as workers:
             services.start(self._run_gossip())
+            services.start(self._watch_latest_link())
             # The first reports of the workers need the queues that the scheduler declares.
             await services.start(modules["scheduler"].run(settings)).wait()
             options = {} if self._is_up else _EMBEDDED_OPTIONS
@@ -443,6 +447,21 @@ class _OnDemandServices:
             return schedule_forced_exit(
                 settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT + _NOTIFICATION_TIMEOUT, "server"
             )
+
+    async def _watch_latest_link(self) -> None:
+        try:
+            while True:
+                await asyncio.sleep(_LATEST_LINK_POLL_S)
+                await self._check_latest_link()
+        finally:
+            await self._check_latest_link()
+
+    async def _check_latest_link(self) -> None:
+        with suppress(OSError, WarrenerError):
+            if (self.settings.state / LATEST_LINK).is_symlink():
+                run = await self._store.read(lambda tx: tx.runs.get_latest_finished())
+                if run and run.finished_at:
+                    remove_outdated_link(self.settings.state, run.id, run.finished_at)
 
     async def _run_gossip(self) -> None:
         """Run the gossip service, which processes alerts. A short command that raises none does not even import it."""

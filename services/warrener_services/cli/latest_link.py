@@ -1,0 +1,37 @@
+"""The link `latest` in a state directory, which leads to the directory of the newest run.
+
+A command creates it when it shows that run's summary. The local server removes it when it is outdated, so that old
+files are never mistaken for new results. The server creates no run directory by itself, because new hard links disturb
+programs such as `tar` in the jobs that are reading those files.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+from warrener.core.ids import get_creation_key
+
+LATEST_LINK = "latest"
+
+
+def set_link(state_dir: Path, directory: str | None, finished_at: datetime) -> str | None:
+    """Link to a run's directory if it has one and that is possible, and return the path to show for the directory."""
+    link, new = state_dir / LATEST_LINK, state_dir / f".{LATEST_LINK}-{os.getpid()}"
+    with suppress(OSError):
+        link.unlink(missing_ok=True)
+        if directory:
+            new.symlink_to(os.path.relpath(Path(directory).resolve(), state_dir.resolve()))
+            os.utime(new, (finished_at.timestamp(),) * 2, follow_symlinks=False)
+            return str(new.replace(link))
+    return directory
+
+
+def remove_outdated_link(state_dir: Path, run: str, finished_at: datetime) -> None:
+    """Remove the link if it shows an older run than this one, or the same run before a rerun."""
+    link, end_s = state_dir / LATEST_LINK, int(finished_at.timestamp())  # Some file systems store only whole seconds.
+    with suppress(OSError):
+        if (get_creation_key(link.readlink().name), link.lstat().st_mtime) < (get_creation_key(run), end_s):
+            link.unlink()
