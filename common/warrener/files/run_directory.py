@@ -2,6 +2,8 @@
 
 Its files are clones of the site's stored contents, or else hard links to them, so that it takes no space. A write to
 such a link damages the stored content, which the store notices before it serves that content again.
+
+A manifest beside the directory records what was put there. Any other file is a person's work, and is never deleted.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from warrener.core.system import try_reflink
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore, reject_name_collisions
 from warrener.files.manifest import Entry, Manifest, iter_parents
-from warrener.fs.safe_io import open_directory, open_regular_file
+from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.threads import raise_if_cancelled
 
 CHECKPOINTS_DIR = ".checkpoints"
@@ -50,6 +52,7 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
         with suppress(OSError):  # It stays while it has a transfer.
             os.rmdir(STAGING_DIR, dir_fd=dir_fd)
         current = {*_remove_outdated(directory, entries, store)}
+        _write_record(directory, files)
         for name in sorted(entries.keys() - current):
             raise_if_cancelled()
             if (entry := entries[name]).kind == "directory":
@@ -64,9 +67,28 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     return absent
 
 
+def _get_record_path(directory: Path) -> Path:
+    return directory.with_name(f".{directory.name}.manifest")
+
+
+def _read_record(directory: Path) -> Manifest:
+    with suppress(OSError), open_regular_file(_get_record_path(directory)) as file:
+        return Manifest.from_bytes(file.read())
+    return Manifest()
+
+
+def _write_record(directory: Path, files: Manifest) -> None:
+    if not files:  # Cleaning must work on a full disk.
+        _get_record_path(directory).unlink(missing_ok=True)
+        return
+    with open_directory(directory.parent.resolve()) as dir_fd:
+        write_atomically(dir_fd, _get_record_path(directory).name, files.to_bytes())
+
+
 def _remove_outdated(directory: Path, entries: dict[str, Entry], store: DirectoryStore) -> Iterator[str]:
     """Remove what differs from the entries, and yield the paths that stay."""
     pending, outdated, backup_dir = [""], list[Path](), directory / BACKUPS_DIR / secrets.token_hex(4)
+    shown = _read_record(directory).entries
     while pending:
         prefix = pending.pop()
         for path in [path for path in (directory / prefix).iterdir() if prefix or path.name not in _RESERVED_NAMES]:
@@ -79,7 +101,7 @@ def _remove_outdated(directory: Path, entries: dict[str, Entry], store: Director
                 outdated.append(path)
             elif not stat.S_ISREG(stats.st_mode):
                 path.unlink()
-            elif stats.st_nlink == 1 and stats.st_mode & stat.S_IWUSR:  # A person has written it.
+            elif name not in shown or _is_edited(shown[name], path, stats, store):
                 (backup_dir / name).parent.mkdir(parents=True, exist_ok=True)
                 path.rename(backup_dir / name)
             else:
@@ -95,6 +117,15 @@ def _is_current(entry: Entry, path: Path, mode: int, store: DirectoryStore) -> b
         return stat.S_ISLNK(mode) and str(path.readlink()) == str(Path(entry.target))
     if not stat.S_ISREG(mode) or (mode ^ entry.mode) & stat.S_IXUSR or (entry.tag and store.find_missing([entry.key])):
         return False
+    return _has_content(entry, path, store)
+
+
+def _is_edited(entry: Entry, path: Path, stats: os.stat_result, store: DirectoryStore) -> bool:
+    is_untouched = (stats.st_size, stats.st_mtime_ns) == (entry.size_bytes, entry.mtime_ns)
+    return not is_untouched and not _has_content(entry, path, store)
+
+
+def _has_content(entry: Entry, path: Path, store: DirectoryStore) -> bool:
     with suppress(OSError), open_regular_file(path) as file:
         return store.digests.get_digest(file.fileno()) == entry.digest
     return False

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
 from pathlib import Path
 
-from warrener.files.manifest import Manifest
-from warrener.files.run_directory import STAGING_DIR, update_run_directory
+import pytest
+
+from warrener.files.directory_store import MIN_LINKED_BYTES, DirectoryStore
+from warrener.files.manifest import Entry, Manifest
+from warrener.files.run_directory import BACKUPS_DIR, STAGING_DIR, update_run_directory
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 
@@ -16,3 +21,46 @@ def test_update_leaves_an_unfinished_download_alone(tmp_path: Path) -> None:
     download.write_text("half")
     update_run_directory(tmp_path / "run", Manifest(), open_store(SiteLayout("s", tmp_path), "default"))
     assert download.read_text() == "half"
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> DirectoryStore:
+    return open_store(SiteLayout("s", tmp_path), "default")
+
+
+def show(directory: Path, store: DirectoryStore, **files: bytes) -> None:
+    entries = (Entry(name, "file", 0o644, 0, len(data), store.add_bytes(data)) for name, data in files.items())
+    update_run_directory(directory, Manifest(entries), store)
+
+
+@pytest.mark.parametrize("later", [{}, {"out": b"old"}, {"out": b"new"}], ids=["cleaned", "unchanged", "rerun"])
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "sed -i s/old/own/ out",
+        "cp out copy; sed -i s/old/own/ copy",
+        "chmod u+w out; printf own > out",
+        "rm -f out; mkdir out; printf own > out/a; chmod a-w out/a",
+        "printf own > a; chmod a-w a; ln a b",
+    ],
+)
+def test_update_keeps_what_a_person_has_written(
+    tmp_path: Path, store: DirectoryStore, edit: str, later: dict[str, bytes]
+) -> None:
+    show(directory := tmp_path / "run", store, out=b"old")
+    subprocess.run(["sh", "-ec", edit], cwd=directory, check=True)
+    show(directory, store, **later)
+    assert {path.read_bytes() for path in (directory / BACKUPS_DIR).rglob("*") if path.is_file()} == {b"own"}
+    assert {path.name: path.read_bytes() for path in directory.iterdir() if path.name != BACKUPS_DIR} == later
+
+
+@pytest.mark.parametrize("size_bytes", [1, MIN_LINKED_BYTES])
+@pytest.mark.parametrize("parent", ["runs", "copy"])
+def test_own_files_are_removed_even_if_the_store_has_lost_them(
+    tmp_path: Path, store: DirectoryStore, size_bytes: int, parent: str
+) -> None:
+    show(tmp_path / "runs/run", store, out=bytes(size_bytes))
+    subprocess.run(["cp", "-r", "runs", "copy"], cwd=tmp_path, check=True)
+    shutil.rmtree(store.root)
+    show(tmp_path / parent / "run", store)
+    assert [path.name for path in (tmp_path / parent).rglob("*")] == ["run"]
