@@ -34,8 +34,6 @@ _PROCESS_FILE_PATTERN = re.compile(r"/dev/(?:std(?:in|out|err)$|fd/)|/proc/(?:se
 """Matches the paths of a process's own input, arguments and variables, which hold other values."""
 _ESCAPED_TEXTS = ("{{", "}}", "{%")
 """A string constant that contains one of these, as in `{{ '{{' }}`, is part of the script and not a value."""
-_SORT_BY_CODE_POINT = "LC_COLLATE=C; "
-"""Makes the order of the files that match a pattern independent of the host's language. It is not exported."""
 _TEMPLATE_PATTERN = re.compile(
     r"""\{\{(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|[^{}'"]|\{(?!\{)|\}(?!\}))*\}\}""", re.DOTALL
 )
@@ -54,7 +52,7 @@ class ScriptTemplate:
 
     def render(self, context: Mapping[str, Json], budget: TemplateOutputBudget) -> str:
         """Return the script with quoted values. Raise `TemplateError` if a value cannot be computed or inserted."""
-        parts, has_patterns = [budget.consume_text(self.texts[0])], False
+        parts = [budget.consume_text(self.texts[0])]
         places = zip(self.expressions, self.places, self.texts[1:], strict=True)
         for index, (expression, (is_argument, starts_script_file), text) in enumerate(places):
             check_cpu_limit()
@@ -68,7 +66,6 @@ class ScriptTemplate:
                     "where the shell needs exactly one; "
                     "make it a separate argument, select one value, or combine them with | join(',')"
                 )
-            has_patterns = has_patterns or any(isinstance(item, FilePattern) for item in values)
             words = [budget.consume_text(_quote_value(item, budget, is_argument=is_argument)) for item in values]
             if starts_script_file:
                 if not words or words[0] == "''":  # Whatever follows would take its place, and could be an option.
@@ -81,9 +78,7 @@ class ScriptTemplate:
                 if words[0].startswith(("'-", "'+", "*")):
                     parts.append("./")
             parts += [" ".join(words), budget.consume_text(text)]
-        script = "".join(parts)
-        start = script.find("\n") + 1 if script.startswith("#!") else 0
-        return script[:start] + _SORT_BY_CODE_POINT + script[start:] if has_patterns else script
+        return "".join(parts)
 
 
 def is_option_string(expression: nodes.Expr, value: Json) -> bool:

@@ -131,9 +131,26 @@ def test_only_a_star_that_the_author_wrote_expands(tmp_path: Path) -> None:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
     task = {"inputs": ["{{ params.x }}/*.txt", "{{ params.x }}"], "shell": "printf '%s\\n' {{ inputs }}"}
-    env = {"PATH": os.environ["PATH"], "LANG": "en_US.UTF-8"}
+    env = {"PATH": os.environ["PATH"], "LANG": "C"}
     output = subprocess.check_output(plan(task, x="d *").spec["argv"], cwd=tmp_path, env=env, text=True)
     assert output.splitlines() == ["d */B'.txt", "d */[c].txt", "d */a b.txt", "d *"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(
+    not Path("/usr/share/i18n/locales/en_US").exists(), reason="The package `locales` is not installed."
+)
+@pytest.mark.parametrize("variable", ["LANG", "LC_COLLATE", "LC_ALL"])
+def test_script_with_a_pattern_sorts_as_plain_bash_does(tmp_path: Path, variable: str) -> None:
+    subprocess.run(["localedef", "-i", "en_US", "-f", "UTF-8", tmp_path / "en_US.UTF-8"], check=True)
+    for name in "aBc":
+        (tmp_path / f"{name}.txt").write_text(f"{name}\n")
+    env = {"PATH": os.environ["PATH"], "LOCPATH": str(tmp_path), variable: "en_US.UTF-8"}
+    script = "ls FILES | xargs; paste -d ' ' FILES; echo ?.txt"
+    ours = plan({"inputs": ["*.txt"], "shell": script.replace("FILES", "{{ inputs }}")}).spec["argv"]
+    for argv in (["bash", "-c", script.replace("FILES", "*.txt")], ours):
+        output = subprocess.check_output(argv, cwd=tmp_path, env=env, text=True)
+        assert output.splitlines() == ["a.txt B.txt c.txt", "a B c", "a.txt B.txt c.txt"]
 
 
 @pytest.mark.parametrize(
