@@ -162,6 +162,8 @@ def test_shared_server_deletes_old_uploads_and_contents(server: str, expected: t
         if token := installation._server_env.get("WARRENER_TOKEN"):
             assert "needs the role maintainer" in warrener("clean", "--yes", exit_code=2)
             installation._call("admin", "projects", "set-member", "lab", "ada", "maintainer", WARRENER_TOKEN=token)
+            # The gateway remembers a token's roles for a few seconds.
+            wait_until_sync(lambda: warrener("clean", "--yes"), ignore=AssertionError)
         for text in ("1", "2"):
             (root / "in.txt").write_text(text)
             warrener("run", "w.yaml")
