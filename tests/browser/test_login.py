@@ -37,6 +37,7 @@ async def test_used_link_works_only_while_logged_in(
     for _ in range(2):
         await page.goto(link, wait_until="commit")
         await expect(page).to_have_url(ui_server.url + PAGE)
+    await page.goto("about:blank")  # Otherwise the page may request its live updates without a session.
     await page.context.clear_cookies()
     await page.goto(link)
     await expect(page.get_by_role("alert")).to_contain_text("already been used")
