@@ -80,7 +80,7 @@ async def test_maintainers_see_exactly_the_events_of_their_projects(
         events = (await send(user, "GET", "/audit-events")).json()
         return [(event["user"], event["status"], event["detail"].get("runs")) for event in reversed(events)]
 
-    north, south = [(await client.submit(WORKFLOW, project=name)).id for name in ("north", "south")]
+    north, south = [(await client.submit(WORKFLOW, project=name, owner="eve")).id for name in ("north", "south")]
     await send("vic", "POST", "/runs", workflow=WORKFLOW)
     await send("vic", "POST", f"/runs/{north[:10]}/cancel")
     await send("bob", "POST", f"/runs/{north}/cancel")
