@@ -38,10 +38,10 @@ from warrener.targets.site_files import open_site_files
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import FullLogReader, GatewayContext, JobExaminer, LocalServer
+from warrener_services.gateway.listener import open_listen_socket
 from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
-from warrener_services.gateway.middleware.connection_limits import open_listen_socket
 from warrener_services.gateway.middleware.sessions import SessionManager
 from warrener_services.gateway.service import serve
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter

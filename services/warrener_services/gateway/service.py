@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, cast
 
 import structlog
 import uvicorn
@@ -36,13 +35,13 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.audit import AuditMiddleware
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess
-from warrener_services.gateway.middleware.connection_limits import HttpConnectionTracker
 from warrener_services.gateway.middleware.request_guard import AsgiApp
-from warrener_services.gateway.middleware.request_limits import MAX_CONNECTIONS
+from warrener_services.gateway.middleware.request_limits import MAX_CONNECTIONS, RejectedRequestLogger
 from warrener_services.gateway.middleware.request_metrics import RequestMetricsMiddleware
 
 log = structlog.get_logger(__name__)
 
+_MAX_HEADER_BYTES = 64 * 1024
 _PREFETCH = 500
 _REFRESH_INTERVAL_S = 2.0
 
@@ -57,12 +56,10 @@ async def serve(
     stop_timeout: timedelta,
 ) -> None:
     """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
-    connections = HttpConnectionTracker()
-    app = create_app(gateway, tokens=tokens, rejections=connections.rejections, browsers=browsers)
+    app = create_app(gateway, tokens=tokens, rejections=RejectedRequestLogger(), browsers=browsers)
     app = RequestMetricsMiddleware(AuditMiddleware(app, gateway.audit), gateway.metrics)
-    server = _UvicornServer(_build_server_config(app, connections, stop_timeout))
+    server = _UvicornServer(_build_server_config(app, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(connections.enforce_timeouts())
         tasks.create_task(gateway.submission_writer.run())
         tasks.create_task(gateway.open(shards=shards))
         tasks.create_task(gateway.publish_wakeups())
@@ -83,7 +80,7 @@ async def _serve_until_cancelled(
     try:
         await asyncio.shield(serving)
     finally:
-        server.stop_requested.set()
+        server.stop()
         gateway.streams.closed = True
         gateway.run_watchers.close()
         await serving
@@ -91,37 +88,31 @@ async def _serve_until_cancelled(
 
 
 class _UvicornServer(uvicorn.Server):
-    """A uvicorn server that leaves signal handling to the service runtime, and stops without waiting for a poll."""
+    """A uvicorn server that leaves signal handling to the service runtime, and sleeps while it has no requests."""
 
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
-        self.stop_requested = asyncio.Event()
+        self._stop_requested = asyncio.Event()
+
+    def stop(self) -> None:
+        """Make `serve` finish the requests in progress and return."""
+        self.should_exit = True
+        self._stop_requested.set()
 
     async def main_loop(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            ticking = tasks.create_task(super().main_loop())  # It keeps the Date header up to date.
-            await self.stop_requested.wait()
-            ticking.cancel()
-
-    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        if self.server_state.connections or self.server_state.tasks:
-            await super().shutdown(sockets)
-            return
-        # uvicorn would pause for 0.1 s even without connections, while a command waits for its embedded server.
-        for server in self.servers:
-            server.close()
-        for sock in sockets or ():
-            sock.close()
+        # uvicorn's own loop wakes ten times a second, to read `should_exit` and to update the Date header.
+        await self._stop_requested.wait()
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
         yield
 
 
-def _build_server_config(app: AsgiApp, connections: HttpConnectionTracker, stop_timeout: timedelta) -> uvicorn.Config:
+def _build_server_config(app: AsgiApp, stop_timeout: timedelta) -> uvicorn.Config:
     return uvicorn.Config(
         app,
-        http=cast("Any", connections.create_protocol),
+        http="h11",  # Unlike httptools, it limits the size of the headers.
+        h11_max_incomplete_event_size=_MAX_HEADER_BYTES,
         ws="none",
         lifespan="off",
         interface="asgi3",
@@ -129,6 +120,7 @@ def _build_server_config(app: AsgiApp, connections: HttpConnectionTracker, stop_
         log_level="warning",
         access_log=False,
         server_header=False,
+        date_header=False,  # `request_guard` adds it.
         proxy_headers=False,
         timeout_keep_alive=30,
         limit_concurrency=MAX_CONNECTIONS,

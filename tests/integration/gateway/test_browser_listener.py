@@ -25,7 +25,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidSettingsError
 from warrener.runtime.ui_address import PORT_FILE, find_ui_url, format_socket_url, open_ui_socket
 from warrener_services.gateway.events import subscriptions
-from warrener_services.gateway.middleware import connection_limits, request_limits, users
+from warrener_services.gateway.middleware import request_limits, users
 
 
 def get_ui_url(settings: Settings) -> str | None:
@@ -159,7 +159,7 @@ async def test_requests_work_with_and_without_base_path(tmp_path: Path) -> None:
             assert (await tab.get(path)).status_code == 401, path
 
 
-async def test_streams_outlast_connection_and_request_limits_but_not_their_session(
+async def test_streams_outlast_request_limits_but_not_their_session(
     settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0)
@@ -169,8 +169,6 @@ async def test_streams_outlast_connection_and_request_limits_but_not_their_sessi
     monkeypatch.setattr(request_limits, "MAX_STREAMS_PER_USER", 6)
     monkeypatch.setitem(request_limits.ConcurrentRequestLimiter.__init__.__kwdefaults__, "requests", 2)
     async with run_gateway(settings) as client, open_session(client) as browser, AsyncExitStack() as stack:
-        monkeypatch.setattr(connection_limits, "MAX_UNAUTHENTICATED", 2)
-        monkeypatch.setattr(connection_limits, "MAX_UNAUTHENTICATED_BURST", 2)
         (await browser.put("/api/v1/subscriptions/all", json={})).raise_for_status()
         request = ("GET", "/api/v1/subscriptions/all/stream")
         open_stream = partial(browser.stream, *request, headers={"Accept": "text/event-stream"})

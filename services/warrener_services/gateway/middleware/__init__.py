@@ -1,6 +1,5 @@
 """Authentication and overload protection for the gateway.
 
-* `connection_limits` opens the listening socket, and limits how long connections may stay idle or slow.
 * `auth` checks bearer tokens and identifies callers.
 * `sessions` manages the login codes and sessions of browsers.
 * `browsers` has the rules for the base path, hosts, origins and cookies.

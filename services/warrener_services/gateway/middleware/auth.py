@@ -6,8 +6,7 @@ The gateway may have a token of its own, or two while clients migrate to a new o
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from warrener.core.errors import InvalidSettingsError
@@ -19,21 +18,6 @@ TOKEN_SCOPE_KEY = "warrener.token"  # noqa: S105 - the name of an entry
 """The entry of a request's ASGI scope that holds its valid token, an empty string if it needs none, or `None`."""
 CALLER_SCOPE_KEY = "warrener.caller"
 """The entry that holds the request's `ApiCaller`, or `None` if the request is anonymous."""
-CONNECTION_SCOPE_KEY = "warrener.connection"
-"""The entry that holds the request's `ClientConnection`. Only a request from within this process has none."""
-
-
-@dataclass(frozen=True, slots=True)
-class ClientConnection:
-    """The connection on which a request has arrived.
-
-    Attributes:
-        is_unix_socket: Whether the permissions of a socket file have admitted the client.
-        mark_authenticated: Exempts the connection from the limit on unauthenticated connections.
-    """
-
-    is_unix_socket: bool
-    mark_authenticated: Callable[[], None]
 
 
 class TokenAuthenticator:
@@ -57,10 +41,15 @@ class TokenAuthenticator:
     def authenticate(self, scope: Mapping[str, Any]) -> str | None:
         """Return the valid token that a request has, an empty string if it needs none, and otherwise `None`."""
         if not self.accepted:
-            connection: ClientConnection | None = scope.get(CONNECTION_SCOPE_KEY)
-            return "" if connection is None or connection.is_unix_socket else None
+            return "" if _is_from_unix_socket(scope) else None
         given = get_header(scope, b"authorization").encode("latin-1")
         return next((token for token in self.accepted if hmac.compare_digest(given, f"Bearer {token}".encode())), None)
+
+
+def _is_from_unix_socket(scope: Mapping[str, Any]) -> bool:
+    """Return whether the permissions of a socket file have admitted the client. ASGI gives such a server no port."""
+    server = scope.get("server")
+    return server is not None and server[1] is None
 
 
 def get_header(scope: Mapping[str, Any], name: bytes) -> str:

@@ -5,7 +5,7 @@ a browser's session. The only exceptions are `GET /health`, the login page with 
 verify their own credentials. They are matched exactly, because matching a prefix or suffix could exempt other routes.
 
 Unauthenticated requests have a separate admission budget, which they use only once their body has fully arrived. Until
-then, they are bounded by the body size limit and by the limit on unauthenticated connections.
+then, they are bounded by the size limit and the timeout of a body, and by the limit on connections.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import ExitStack
 from dataclasses import replace
+from email.utils import formatdate
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -30,7 +31,6 @@ from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.middleware.auth import (
     CALLER_SCOPE_KEY,
-    CONNECTION_SCOPE_KEY,
     TOKEN_SCOPE_KEY,
     TokenAuthenticator,
     get_header,
@@ -157,7 +157,7 @@ class RequestGuardMiddleware:
             # HEAD is GET without the body (RFC 9110, 9.3.2). The server drops the body, as its own scope says HEAD.
             scope = {**scope, "method": "GET"}
         self._browsers.address.apply_base_path(scope)
-        send_response = _add_security_headers(send, is_ui=is_ui_request(scope))
+        send_response = _add_common_headers(send, is_ui=is_ui_request(scope))
         try:
             is_authenticated = await self._authenticate(scope)
             with attribute_requests_to(_get_user(scope)), ExitStack() as stack:
@@ -183,8 +183,6 @@ class RequestGuardMiddleware:
                 raise _build_token_error()
             if not await self._authenticate_browser(scope, self._browsers.sessions):
                 return False
-        if (connection := scope.get(CONNECTION_SCOPE_KEY)) is not None:
-            connection.mark_authenticated()
         if project := get_header(scope, _PROJECT_HEADER):
             if not is_project_name(project):
                 raise _RequestRejectedError(422, "", _INVALID_PROJECT)
@@ -438,10 +436,11 @@ def replay_body(body: bytes, receive: Receive) -> Receive:
     return replay
 
 
-def _add_security_headers(send: Send, *, is_ui: bool) -> Send:
+def _add_common_headers(send: Send, *, is_ui: bool) -> Send:
     async def send_response(event: AsgiMessage) -> None:
         if event["type"] == "http.response.start":
-            event["headers"] = add_security_headers(event["headers"], is_ui=is_ui)
+            date = (b"date", formatdate(usegmt=True).encode())
+            event["headers"] = [date, *add_security_headers(event["headers"], is_ui=is_ui)]
         await send(event)
 
     return send_response
