@@ -1,10 +1,11 @@
-"""Garbage collector and import tuning. This module imports no other Warrener module, so that it can be loaded first."""
+"""Garbage collector tuning. This module imports no other Warrener module, so that it can be loaded first."""
 
 from __future__ import annotations
 
 import atexit
 import gc
-import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 GC_THRESHOLDS = (10_000, 20, 20)
 """The thresholds for `gc.set_threshold`.
@@ -29,13 +30,6 @@ def skip_collection_at_exit() -> None:
 def begin_service_imports() -> None:
     """Prepare a service's process for importing its modules, which creates many objects but hardly any garbage."""
     gc.disable()
-    if "rich" not in sys.modules:
-        # If it can, structlog imports Rich and Pygments for a style of tracebacks that the services do not use.
-        sys.modules["rich"] = None  # type: ignore[assignment]
-        try:
-            import structlog  # noqa: F401
-        finally:
-            del sys.modules["rich"]
 
 
 def end_service_imports() -> None:
@@ -43,3 +37,15 @@ def end_service_imports() -> None:
     if not gc.isenabled():
         gc.freeze()
         gc.enable()
+
+
+@contextmanager
+def pause_collection() -> Iterator[None]:
+    """Collect no garbage during the imports within the context. If collection is already paused, it stays so."""
+    was_collecting = gc.isenabled()
+    begin_service_imports()
+    try:
+        yield
+    finally:
+        if was_collecting:
+            end_service_imports()

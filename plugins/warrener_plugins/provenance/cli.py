@@ -34,7 +34,7 @@ def provenance(
     run: RunArgument,
     *,
     output_format: Annotated[
-        ProvenanceFormat, typer.Option("--format", help="The format.")
+        ProvenanceFormat, typer.Option("--format", metavar="ro-crate|prov-json", help="The format.")
     ] = ProvenanceFormat.RO_CRATE,
     output: Annotated[
         Path | None,

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, NotificationWarning, WarrenerError
-from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app, skip_trivial_conversions
+from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app
 from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
 from warrener_services.cli.options import ProfileOption, ProjectOption, select_profile
@@ -47,7 +47,6 @@ class _RootCommandGroup(ExtensibleCommandGroup):
     def __init__(self, **attributes: Any) -> None:
         super().__init__(**attributes)
         self.add_entry_points("")
-        skip_trivial_conversions(self)
 
     def list_commands(self, ctx: Any) -> list[str]:
         del ctx

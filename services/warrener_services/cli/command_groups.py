@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from importlib import import_module
-from pathlib import Path
 from typing import Any
 
 import typer
@@ -125,70 +124,21 @@ def _load_command(path: str) -> Any:
     except Exception as error:  # noqa: BLE001 - a plug-in's mistake must not break the help or other commands
         message = f"The command {path!r} is invalid ({type(error).__name__}: {error}). Repair or uninstall its package."
         return _create_broken_command(PluginError(message))
-    _adapt_params(loaded)
+    _set_metavars(loaded)
     if isinstance(loaded, ExtensibleCommandGroup):
         loaded.add_entry_points(f"{path}.")
     return loaded
 
 
-def _adapt_params(loaded: Any) -> None:
-    _name_values(loaded)
-    skip_trivial_conversions(loaded)
-    for inner in loaded.commands.values() if isinstance(loaded, TyperGroup) else ():
-        _adapt_params(inner)
-
-
-def skip_trivial_conversions(loaded: Any) -> None:
-    """Keep Typer from importing pydantic for those values of a command's parameters that need no conversion."""
-    list_params = loaded.get_params  # Unlike `params`, this includes --help.
-
-    def get_params(ctx: Any) -> list[Any]:
-        params: list[Any] = list_params(ctx)
-        for param in params:
-            param.get_runtime_param = _CliValueConverter
-        return params
-
-    loaded.get_params = get_params
-
-
-class _CliValueConverter:
-    """Passes on missing values, plain strings and integer defaults, and leaves all other values to Typer."""
-
-    def coerce(self, value: Any, param: Any, ctx: Any) -> Any:
-        if value is None:
-            return () if param.multiple or param.nargs == -1 else None
-        declared = param.type_descriptor
-        if declared.parameter_info.parser is None:
-            if declared.annotation == list[str] and isinstance(value, list):
-                return list(value)
-            if declared.annotation in (str, int) and type(value) is declared.annotation:
-                return value
-        return type(param).get_runtime_param(param).coerce(value, param=param, ctx=ctx)
-
-
-def _name_values(loaded: Any) -> None:
-    """Make the help show `--tag TAG` and a bare `--force`. Typer would show Python types, such as `<list[str]>`."""
-    list_params = loaded.get_params  # Unlike `params`, this includes --help.
-
-    def get_params(ctx: Any) -> list[Any]:
-        params: list[Any] = list_params(ctx)
-        for param in params:
-            if not isinstance(param, TyperOption):
-                param.display_type_rich = lambda ctx: None  # noqa: ARG005 - an argument's name is shown already
-            elif param.metavar is None:
-                param.metavar = _choose_value_name(param)
-        return params
-
-    loaded.get_params = get_params
-
-
-def _choose_value_name(option: TyperOption) -> str:
-    if option.is_flag:
-        return ""
-    if choices := option.type_descriptor.choices:
-        return "|".join(str(getattr(choice, "value", choice)) for choice in choices)
-    by_type = {int: "N", float: "NUMBER", Path: "PATH"}
-    return by_type.get(option.type_descriptor.annotation) or max(option.opts, key=len).rpartition("-")[2].upper()
+def _set_metavars(loaded: Any) -> None:
+    """Make the help show `--tag TAG` and a bare `--force`. Typer would show `<list[str]>` and `<bool>`."""
+    for param in loaded.params:
+        if isinstance(param, TyperOption) and param.metavar is None:
+            last_word = max(param.opts, key=len).rpartition("-")[2]
+            param.metavar = "" if param.is_flag else last_word.upper()
+    if isinstance(loaded, TyperGroup):
+        for inner in loaded.commands.values():
+            _set_metavars(inner)
 
 
 def _create_broken_command(error: PluginError) -> TyperCommand:

@@ -318,8 +318,7 @@ def test_commands_that_only_read_import_little(terminal: Terminal) -> None:
         done = terminal.run(*command.split(), PYTHONPROFILEIMPORTTIME="1")
         assert done.returncode == 0, done.stderr
         loaded = set(re.findall(r"\| +([\w.]+)$", done.stderr, re.MULTILINE))
-        assert not loaded & {"pydantic", "asyncio", "httpx", "ssl", "yaml", "jinja2", "structlog"}, command
-        assert "importlib.metadata" not in loaded or command == "--help", command
+        assert not loaded & {"asyncio", "httpx", "yaml", "jinja2", "structlog"}, command
         assert sum(name.startswith("warrener") for name in loaded) <= 60, command
 
 

@@ -88,10 +88,18 @@ def test_commands_are_at_most_three_levels_deep() -> None:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("command", ["run", "submit", "runs list", "workflows backfills create", "admin"])
-def test_help_does_not_show_python_types(command: str) -> None:
+def test_help_does_not_show_python_types_of_options(command: str) -> None:
     shown = CliRunner().invoke(app, [*command.split(), "--help"]).stdout
     assert "--help" in shown
-    assert not re.search(r"<(bool|str|int|list|file|path)", shown)
+    assert not re.search(r"│ --(?!help)[^│]*<(bool|str|int|list|file|path)", shown)
+
+
+def test_options_with_choices_show_them() -> None:
+    options = [param for _, params in _commands() for param in params if isinstance(param, TyperOption)]
+    with_choices = [option for option in options if option.type_descriptor.choices]
+    assert with_choices
+    for option in with_choices:
+        assert option.metavar == "|".join(option.type_descriptor.choices)
 
 
 def _list_invalid_command_lines() -> Iterator[str]:

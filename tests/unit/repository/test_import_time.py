@@ -36,7 +36,7 @@ def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> No
     assert printed_by(script) == "False"
 
 
-SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "pygments", "rich", "sqlalchemy.orm", "typer"}
+SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 
 
 @pytest.mark.sampled

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
-from warrener.runtime.gc_tuning import skip_collection_at_exit
+from warrener.runtime.gc_tuning import pause_collection, skip_collection_at_exit
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
     ClassOption,
@@ -112,7 +112,6 @@ def run(
     A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
     """
     from warrener.local.embedded import is_target_remote, start_early
-    from warrener_services.cli.generated_code import speed_up_imports
 
     if publish_partial and (detach or in_process):
         raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
@@ -128,7 +127,7 @@ def run(
     if (path := Path(file)).is_file() and not (dry_run and path.suffix == ".py"):
         directory = path.absolute().parent
         ctx.with_resource(start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run))
-    with speed_up_imports("command"):
+    with pause_collection():
         from warrener.client.requests import build_run_request, is_python_workflow
         from warrener_services.cli.input_parsing import parse_datetime, read_workflow
 

@@ -218,7 +218,7 @@ def skip(
     task: TaskArgument = None,
     *,
     outcome: Annotated[
-        SkippedTaskState, typer.Option("--as", help="The state to give the task.")
+        SkippedTaskState, typer.Option("--as", metavar="skipped|succeeded", help="The state to give the task.")
     ] = SkippedTaskState.SKIPPED,
     output: Annotated[str | None, typer.Option(metavar="JSON", help="The task's output, with --as succeeded.")] = None,
     reason: RunReasonOption = "",

@@ -17,7 +17,6 @@ from typing import NoReturn
 
 from warrener.client.state_directory import ServerClaim, read_record
 from warrener.runtime.gc_tuning import begin_service_imports
-from warrener_services.cli.generated_code import speed_up_imports
 from warrener_services.cli.launch.control import ControlServer
 
 
@@ -32,11 +31,9 @@ def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
     claim = ServerClaim(int(lock_fd), socket.socket(fileno=int(listener_fd)), record)
     control, exit_code = ControlServer(claim, Path(state)), 1
     try:
-        with speed_up_imports("gateway"):
-            from warrener_services.cli.launch.up import run_embedded
+        from warrener_services.cli.launch.up import run_embedded
 
-            _import_fastapi()
-            import_module("warrener_services.gateway.__main__")
+        import_module("warrener_services.gateway.__main__")
         exit_code = run_embedded(claim, control, Path(state), Path(project))
     except BaseException as error:  # noqa: BLE001 - the clients must learn of every failure
         control.announce_failure(error)
@@ -45,15 +42,6 @@ def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
         claim.release()
         # A client is waiting, so skip the interpreter's slow finalization. Exiting closes the clients' connections.
         os._exit(exit_code)
-
-
-def _import_fastapi() -> None:
-    """Import FastAPI without building the validators of its OpenAPI models, which few servers need."""
-    from pydantic import BaseModel
-
-    BaseModel.model_config["defer_build"] = True
-    import_module("fastapi")
-    del BaseModel.model_config["defer_build"]
 
 
 if __name__ == "__main__":

@@ -49,13 +49,12 @@ from warrener.local.embedded import apply_target_flags, resolve_target_settings
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
-from warrener.runtime.gc_tuning import end_service_imports
+from warrener.runtime.gc_tuning import end_service_imports, pause_collection
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.ui_address import find_ui_url
 from warrener.scheduling.placement.resources import MIB
-from warrener_services.cli.generated_code import speed_up_imports
 from warrener_services.cli.latest_link import LATEST_LINK, remove_outdated_link
 from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
@@ -144,7 +143,7 @@ class _PluginWorker(NamedTuple):
 @cache
 def import_services() -> dict[str, ModuleType]:
     """Import the main modules of the services, and return them by name."""
-    with speed_up_imports("services"):
+    with pause_collection():
         return {name: import_module(f"warrener_services.{name}.__main__") for name in (*_SERVICES, *_WORKERS)}
 
 
