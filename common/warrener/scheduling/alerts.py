@@ -55,7 +55,6 @@ class AlertKind(StrEnum):
 
     # Gossip reports a host as dead or unreachable. Resolved when it returns or is removed from the pool.
     MEMBER_FAILED = "member-failed"
-    MEMBER_LEFT = "member-left"  # Gossip reports that a host left gracefully. Resolved when it rejoins.
     # Gossip reports that a host keeps failing and returning. Resolved when it is stable.
     MEMBER_FLAPPING = "member-flapping"
     # A worker went silent although its host appears to be alive. Resolved when the worker is back.
@@ -130,7 +129,6 @@ _C, _E, _W, _I = Severity
 ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
     {
         AlertKind.MEMBER_FAILED: AlertKindInfo(_C, "host failed", "hosts failed", "resolved"),
-        AlertKind.MEMBER_LEFT: AlertKindInfo(_I, "host left", "hosts left", "rejoined"),
         AlertKind.MEMBER_FLAPPING: AlertKindInfo(_W, "host flapping", "hosts flapping", "stable again"),
         AlertKind.TARGET_UNREACHABLE: AlertKindInfo(_C, "target unreachable", "targets unreachable", "recovered"),
         AlertKind.WORKER_LOST: AlertKindInfo(_C, "worker lost", "workers lost", "recovered"),

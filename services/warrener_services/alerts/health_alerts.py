@@ -1,6 +1,6 @@
 """Derive alerts from the health of members and components. This module does no I/O.
 
-`MembershipAlertTracker` covers members that fail, leave or flap. `OutageAlertTracker` covers the components that this
+`MembershipAlertTracker` covers members that fail or flap. `OutageAlertTracker` covers the components that this
 service cannot reach. A lasting outage raises an alert, which is repeated periodically and resolved when the outage
 ends.
 """
@@ -28,7 +28,9 @@ STABLE_AFTER = timedelta(minutes=5)
 
 
 class MembershipAlertTracker:
-    """Raises and resolves alerts for cluster hosts (Serf members) that fail, leave or keep failing and recovering.
+    """Raises and resolves alerts for cluster hosts (Serf members) that fail, or keep failing and recovering.
+
+    A member that leaves gracefully was stopped on purpose and may never return, so it raises no alert.
 
     After a restart, the service does not know which alerts are open, so it reports every recovery. A recovery without
     an open alert has no effect.
@@ -51,13 +53,10 @@ class MembershipAlertTracker:
                 yield from self._handle_failure(member, now)
             case MembershipEventType.LEFT:
                 yield _build_member_alert(AlertKind.MEMBER_FAILED, member, "was removed from the pool", resolved=True)
-                if self._departed.get(member.name) is not MembershipEventType.FAILED:
-                    yield _build_left_alert(member)
                 self._departed[member.name] = change
             case MembershipEventType.JOINED | MembershipEventType.RECOVERED:
                 self._departed.pop(member.name, None)
                 yield _build_member_alert(AlertKind.MEMBER_FAILED, member, "is back", resolved=True)
-                yield _build_member_alert(AlertKind.MEMBER_LEFT, member, "rejoined the pool", resolved=True)
             # The local agent may have restarted, so this says nothing about the member.
             case MembershipEventType.FORGOTTEN:
                 if member.name not in self._flapping:
@@ -111,12 +110,6 @@ def _build_failed_alert(member: GossipMember) -> Alert:
         "has stopped responding to the other members; its attempts will be requeued when their leases expire",
         cause="The host or its network is down, the host is overloaded or frozen, or its Serf agent was killed.",
     )  # fmt: skip
-
-
-def _build_left_alert(member: GossipMember) -> Alert:
-    return _build_member_alert(
-        AlertKind.MEMBER_LEFT, member, "left the pool gracefully", cause="Its Serf agent was told to leave."
-    )
 
 
 def _build_flapping_alert(member: GossipMember) -> Alert:

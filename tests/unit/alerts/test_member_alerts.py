@@ -53,11 +53,8 @@ def test_site_is_taken_from_worker_tags_if_agent_has_no_site_tag() -> None:
     assert alert.site == "lab"
 
 
-def test_leaving_raises_alert_unless_member_had_already_failed() -> None:
+def test_graceful_leave_raises_no_alert() -> None:
     alerts = MembershipAlertTracker()
-    assert (AlertKind.MEMBER_LEFT, False) in list_alerts(alerts, MembershipEventType.LEFT)
-    assert (AlertKind.MEMBER_LEFT, True) in list_alerts(alerts, MembershipEventType.JOINED)
-    list_alerts(alerts, MembershipEventType.FAILED)
     assert list_alerts(alerts, MembershipEventType.LEFT) == [(AlertKind.MEMBER_FAILED, True)]
 
 
@@ -69,7 +66,6 @@ def test_members_alive_at_startup_resolve_alerts_from_before_restart() -> None:
 
     assert [(alert.kind, alert.subject, alert.resolved) for alert in alerts] == [
         (AlertKind.MEMBER_FAILED, "a", True),
-        (AlertKind.MEMBER_LEFT, "a", True),
         (AlertKind.MEMBER_FAILED, "b", False),
     ]
 
@@ -119,10 +115,7 @@ def test_recovery_resolves_alerts_regardless_of_intermediate_events() -> None:
     alerts = MembershipAlertTracker()
     for event_type in (MembershipEventType.LEFT, MembershipEventType.FAILED, MembershipEventType.LEFT):
         list_alerts(alerts, event_type)
-    assert list_alerts(alerts, MembershipEventType.RECOVERED) == [
-        (AlertKind.MEMBER_FAILED, True),
-        (AlertKind.MEMBER_LEFT, True),
-    ]
+    assert list_alerts(alerts, MembershipEventType.RECOVERED) == [(AlertKind.MEMBER_FAILED, True)]
 
 
 @pytest.mark.parametrize("event_type", list(MembershipEventType))

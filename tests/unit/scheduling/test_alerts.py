@@ -155,7 +155,7 @@ def test_same_subject_and_kind_form_one_incident() -> None:
     raised = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
     resolved = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 
-    assert raised.incident == resolved.incident != Alert(AlertKind.MEMBER_LEFT, "host-1", "").incident
+    assert raised.incident == resolved.incident != Alert(AlertKind.MEMBER_FLAPPING, "host-1", "").incident
 
 
 @given(st.integers(0, 1_200), st.integers(0, 30), st.sampled_from(range(5)))

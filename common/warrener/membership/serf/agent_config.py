@@ -156,7 +156,7 @@ def render_config_file(
         "rejoin_after_leave": True,
         "leave_on_terminate": True,
         "reconnect_timeout": "72h",
-        "tombstone_timeout": "24h",
+        "tombstone_timeout": "1h",  # Replicas come and go, and each has a new name.
         "disable_coordinates": False,
         "event_handlers": [],
         "log_level": "info",
