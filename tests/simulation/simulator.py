@@ -332,7 +332,10 @@ class Simulator:
                 sample_host=lambda: HostLoadSample(self.load.get(name, 0.0), 1, 1.0),
             )  # fmt: skip
             worker_config = WorkerConfig(
-                self.lease_s, grace_s=10.0, thresholds=lambda: LoadThresholds(3.0, 8.0, 0.0, 0.0)
+                self.lease_s,
+                grace_s=10.0,
+                thresholds=lambda: LoadThresholds(3.0, 8.0, 0.0, 0.0),
+                keep_jobs=Random(instance_id).random() < 0.5,
             )
             await WorkerService(executor, identity, dependencies, worker_config).run()
 

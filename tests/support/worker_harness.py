@@ -74,12 +74,12 @@ def run_in_virtual_time(main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         runner.run(main())
 
 
-def virtual_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
+def virtual_time(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     """Decorate an async test so that it runs on a `VirtualLoop`."""
 
     @functools.wraps(test)
-    def run() -> None:
-        run_in_virtual_time(test)
+    def run(**parameters: object) -> None:
+        run_in_virtual_time(functools.partial(test, **parameters))
 
     return run
 
@@ -304,8 +304,9 @@ class WorkerHarness:
         rng, slots, member = options.pop("rng", scheduler.rng), options.pop("slots", 2), options.pop("member", None)
         instance_id = new_instance_id(self.clock.now(), rng)
         identity = WorkerIdentity(
-            scheduler.worker, instance_id, executor.kind, options.pop("apps", apps), site, slots, "h1", member
-        )
+            scheduler.worker, instance_id, executor.kind, options.pop("apps", apps), site, slots, "h1", member,
+            detached_jobs=options.pop("detached_jobs", False),
+        )  # fmt: skip
         dependency_options = {
             name: options.pop(name) for name in ("load", "attributes", "sample_host") if name in options
         }

@@ -152,10 +152,11 @@ class CommonSettings(BaseModel):
     The default is the socket `<state>/health/<name>.sock`. The endpoint also serves `/metrics`, for which Prometheus
     needs a TCP address. It exposes no secrets and requires no token.
     """
-    stop_timeout: PositiveDuration = timedelta(seconds=20)
-    """How long a service may take to stop after SIGTERM.
+    stop_timeout: PositiveDuration = timedelta(seconds=30)
+    """How long a service may take to stop after SIGTERM. Its supervisor must wait longer before it kills the service.
 
-    A longer timeout allows more running work to finish, but makes upgrades slower.
+    A worker lets its running tasks continue until 10 s before the end, or 14 s if it runs its own Serf agent, and then
+    hands the rest back. A longer timeout allows more tasks to finish, but makes upgrades slower.
     """
 
     @field_validator("state", mode="before")

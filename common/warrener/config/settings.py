@@ -138,6 +138,13 @@ class WorkerSettings(CommonSettings):
     They then see only the system's software, their own directories and their project's staging roots, and cannot read
     the worker's credentials. A worker that cannot create the sandbox does not start.
     """
+    keep_jobs: bool = False
+    """Whether the jobs on this host keep running when their worker stops, so that its next process reattaches to them.
+
+    Enable this if the worker is restarted under the same name, and its supervisor does not kill its child processes.
+    Otherwise, a stopping worker waits for its jobs within `WARRENER_STOP_TIMEOUT`, and hands the rest back. It is
+    enabled for `warrener up`, the embedded server and the hosts of an installation file.
+    """
     max_suspension: PositiveDuration = timedelta(hours=12)
     """How long a job on this host stays suspended while no scheduler extends its lease, before it is killed.
 

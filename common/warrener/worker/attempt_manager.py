@@ -108,6 +108,9 @@ class LingeringThreadTracker:
 LONG_CALL_S = 1.0
 """A direct call that runs longer than this needs a lease."""
 
+STOP_ATTEMPTS_TIMEOUT_S = 6.0
+"""How long a stopping worker waits for the attempts that it has stopped. A job is killed 5 s after its SIGTERM."""
+
 _LONG_CALL_POLL_S = 0.25
 _RECOVERY_GRACE_S = 10.0
 
@@ -322,7 +325,7 @@ class AttemptManager:
         self._forget(attempt)
         if attempt.result is None:
             self._log_sender.drop(attempt)
-            self._spawn(clean_up_attempt(self._executor, attempt.ref))
+            self._spawn_tracked(clean_up_attempt(self._executor, attempt.ref))
             return
         crash_point("worker.executed")
         report = attempt.result.to_report(attempt.ref, attempt.assignment.token)
@@ -448,25 +451,52 @@ class AttemptManager:
         while self._tasks:
             await asyncio.wait(self._tasks)
 
-    async def close(self, grace_s: float) -> None:
-        """Shut down: requeue the dispatches that have not started, and cancel attempts that outlast the grace period.
+    async def close(self, grace_s: float, *, keep_jobs: bool) -> None:
+        """Shut down: let the running attempts finish within the grace period, and hand the others back.
 
-        Jobs are not waited for. They keep running under their runners.
+        The dispatches that have not started return to their queue. An attempt that has been handed back is missing from
+        the worker's last heartbeat, so the schedulers requeue it at once, without using up a retry.
+
+        Args:
+            grace_s: How long running attempts may continue. Stopping them takes up to `STOP_ATTEMPTS_TIMEOUT_S` more.
+            keep_jobs: Leave the jobs running for the next worker process, instead of waiting for them. This always
+                applies to jobs on another host or in a batch system.
         """
         await requeue_deliveries(self._slots.remove_waiting())
         for task in list(self._claiming_tasks):
             task.cancel()
-        if self._identity.kind is TaskKind.JOB:
+        leaves_jobs = self._identity.kind is TaskKind.JOB and (keep_jobs or self._identity.detached_jobs)
+        if leaves_jobs:
             self._interrupt()
-        try:
-            async with asyncio.timeout(grace_s):
+        elif self._active:
+            log.info("waiting for running attempts", count=len(self._active), seconds=grace_s)
+        if await self._is_idle_within(grace_s):
+            return
+        log.warning("grace period expired, stopping the remaining attempts", count=len(self._active))
+        self._slots.close()
+        handed_back = set() if leaves_jobs else self._hand_back()
+        for task in self._tasks - handed_back:
+            task.cancel()
+        if not await self._is_idle_within(STOP_ATTEMPTS_TIMEOUT_S):
+            log.warning("some attempts did not stop in time, and will be requeued when their leases expire")
+
+    async def _is_idle_within(self, timeout_s: float) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
                 await self.wait_until_idle()
-        except TimeoutError:
-            log.warning("grace period expired, cancelling running attempts", count=len(self._tasks))
-            self._slots.close()
-            for task in list(self._tasks):
-                task.cancel()
-            await self.wait_until_idle()
+        return not self._tasks
+
+    def _hand_back(self) -> set[asyncio.Task[None]]:
+        """Stop the claimed attempts that may start again elsewhere, and return the asyncio tasks that run them.
+
+        Each attempt keeps its lease until its work has really ended, so that two copies never run at the same time.
+        """
+        tasks = set()
+        for attempt in self._active.values():
+            if attempt.task is not None and attempt.claimed and attempt.dispatch.on_lost == "retry":
+                tasks.add(attempt.task)
+                attempt.stop(attempt.assignment.stop_reason or "revoked")
+        return tasks
 
     def _interrupt(self) -> None:
         for attempt in list(self._active.values()):

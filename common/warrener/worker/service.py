@@ -18,7 +18,7 @@ from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReplyToWorker
 from warrener.runtime.metrics import Sample
 from warrener.runtime.readiness import notify_ready
-from warrener.worker.attempt_manager import AttemptManager
+from warrener.worker.attempt_manager import STOP_ATTEMPTS_TIMEOUT_S, AttemptManager
 from warrener.worker.control_messages import ControlMessageHandler
 from warrener.worker.dispatch_consumer import DispatchConsumer
 from warrener.worker.executor import TaskExecutor
@@ -37,8 +37,12 @@ from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import SpooledReportSender
 from warrener.worker.slots import SlotPool
 
+_RECEIPT_TIMEOUT_S = 1.0
 _FINAL_REPORT_TIMEOUT_S = 3.0
 _SCHEDULER_WAIT_S = 10.0
+
+SHUTDOWN_RESERVE_S = STOP_ATTEMPTS_TIMEOUT_S + _RECEIPT_TIMEOUT_S + _FINAL_REPORT_TIMEOUT_S
+"""The longest that a shutdown takes after the grace period, to stop the remaining attempts and to send the reports."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -59,7 +63,8 @@ class WorkerService:
         self.identity = identity
         self.ready = asyncio.Event()
         """Set once the worker is consuming dispatches."""
-        self._load, self._grace_s = dependencies.load, config.grace_s
+        self._load = dependencies.load
+        self._config = config
         self.slots = SlotPool(identity.slots, config.max_slots, dependencies.resource_pool)
         self._log_sender = LogSender(instance)
         self._history = WorkerRestartHistory(identity, storage)
@@ -234,18 +239,26 @@ class WorkerService:
         self._resend_all()
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
-        """Shut down in order: stop consuming, finish the attempts, send their reports, and send a last heartbeat."""
+        """Shut down in order: stop consuming, finish or hand back the attempts, report, and send a last heartbeat."""
         log.info("worker stopping", worker=self.identity.name)
         self.heartbeats.state = "draining"
         self.heartbeats.trigger()
         try:
             await self._consumer.stop()
-            await self._attempts.close(self._grace_s)
+            await self._attempts.close(self._config.grace_s, keep_jobs=self._config.keep_jobs)
+            if not self._config.keep_jobs:
+                await self._wait_for_receipts()
             await self._send_final_reports()
         finally:
             await self._instance.cancel_tasks(tasks)
             await self._consumer.close()
         log.info("worker stopped", worker=self.identity.name)
+
+    async def _wait_for_receipts(self) -> None:
+        """Wait briefly for the last receipts, because no later process may exist to remove those attempts' files."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_RECEIPT_TIMEOUT_S):
+                await self._spooled_reports.wait_for_receipts()
 
     async def _send_final_reports(self) -> None:
         try:

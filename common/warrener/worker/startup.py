@@ -44,12 +44,9 @@ from warrener.worker.host.tag_publisher import GossipTagPublisher
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import hold_instance_lock
-from warrener.worker.service import WorkerService
+from warrener.worker.service import SHUTDOWN_RESERVE_S, WorkerService
 from warrener.worker.slots import JobResourcePool
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
-
-FINAL_REPORT_RESERVE_S = 4.0
-"""The part of the stop timeout that is reserved for sending reports, after the grace period for running work."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -167,9 +164,11 @@ def _start_background_tasks(service: WorkerService, membership: ClusterMembershi
 
 def _build_worker_config(settings: Settings, max_slots: int, *, is_remote: bool = False) -> WorkerConfig:
     """Return the worker's configuration. With `is_remote`, work runs on other hosts, so local load is ignored."""
+    stop_timeout_s = settings.stop_timeout.total_seconds()
     return WorkerConfig(
         lease_s=settings.lease.total_seconds(),
-        grace_s=max(0.0, settings.stop_timeout.total_seconds() - FINAL_REPORT_RESERVE_S),
+        grace_s=max(stop_timeout_s - SHUTDOWN_RESERVE_S, stop_timeout_s / 5),
+        keep_jobs=settings.keep_jobs,
         max_slots=max_slots,
         thresholds=None if is_remote else lambda: _build_load_thresholds(get_effective_settings(settings), max_slots),
     )

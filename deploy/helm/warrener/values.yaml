@@ -68,7 +68,7 @@ common:
     allowPrivilegeEscalation: false
     readOnlyRootFilesystem: true
     capabilities: {drop: [ALL]}
-  terminationGracePeriodSeconds: 30 # The setting stop_timeout is 10 seconds less.
+  terminationGracePeriodSeconds: 40 # The setting stop_timeout is 10 seconds less.
 
 scheduler:
   replicas: 2

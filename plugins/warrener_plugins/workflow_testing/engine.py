@@ -79,7 +79,7 @@ def run_engine(state: Path, roots: Sequence[Path], stubs: Stubs) -> Iterator[tup
         state=state, broker=f"memory://{Path(socket_dir).name}", listen=f"unix:{socket_dir}/{GATEWAY_SOCKET}",
         health=OFF, shards=1, placement_strategy="greedy", stop_timeout=timedelta(seconds=1), software=(),
         stage_roots=tuple(root for root in roots if root != Path("/")), trust_workflow_directories=True,
-        slots=max(_MIN_SLOTS, os.cpu_count() or 1), load_throttle=False,
+        slots=max(_MIN_SLOTS, os.cpu_count() or 1), load_throttle=False, keep_jobs=True,
         cpus=100_000, memory="1000TiB",  # A job that is meant for a larger host must not wait for one.
     )  # fmt: skip
     started, stop, ended = Future[None](), Future[None](), Future[None]()

@@ -227,6 +227,35 @@ async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
     assert tries.read_text().split() == ["1", str(done.attempt)]
 
 
+async def test_stopped_worker_finishes_short_job_and_hands_back_long_ones(
+    testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
+) -> None:
+    fleet = testbed.fleet
+    await asyncio.to_thread(fleet.stop, "job_submission")
+    # The grace period is 8 s. The leases outlast the test, so only the worker can have the jobs requeued.
+    settings = {"WARRENER_KEEP_JOBS": "false", "WARRENER_STOP_TIMEOUT": "18s"}
+    fleet.run("replica", fleet.command("job_submission"), **settings)
+    first_attempt = f'if [ "$WARRENER_ATTEMPT" = 1 ]; then touch {tmp_path}/$WARRENER_TASK; sleep 601; fi'
+    tasks = {
+        "short": {"shell": f"touch {tmp_path}/short; until [ -e {tmp_path}/go ]; do sleep 0.1; done"},
+        "long": {"shell": first_attempt, "lease": "10m"},
+        "stubborn": {"shell": f"trap '' TERM; {first_attempt}", "lease": "10m"},
+    }
+    run = await client.submit({"workflow": "replaced", "tasks": tasks})
+    await waiting.wait_until(lambda: all((tmp_path / name).exists() for name in tasks), timeout_s=WITHIN_S)
+
+    os.kill(fleet.pid("replica"), signal.SIGTERM)
+    await asyncio.to_thread(wait_for_log, testbed, "replica", "waiting for running attempts")
+    (tmp_path / "go").touch()
+    await waiting.wait_until(lambda: not fleet.is_running("replica"), timeout_s=WITHIN_S)
+    fleet.restart("job_submission")
+
+    assert fleet.returncode("replica") == 0
+    assert find_sleep_processes("601") == []
+    done = [await wait_for_state(client, run.id, name, "succeeded") for name in tasks]
+    assert [(task.attempt, task.tries) for task in done] == [(1, 0), (2, 0), (2, 0)]
+
+
 async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_restart(
     testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ from tests.support.worker_harness import (
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.reports import ReportBatch
 from warrener.runtime import crash_points
 from warrener.worker.executor import AssignedAttempt
@@ -76,39 +78,98 @@ async def test_restarted_worker_recovers_attempts_of_previous_instance() -> None
         assert (reports.instance_id, reports.reports[0].token, reports.reports[0].output) == ("old", token, "joined")
 
 
+async def _get_last_heartbeat(scheduler: FakeScheduler) -> Heartbeat:
+    return await scheduler.next_heartbeat(lambda heartbeat: heartbeat.state == "leaving")
+
+
 @virtual_time
-async def test_job_keeps_running_when_worker_stops() -> None:
+async def test_job_keeps_running_when_worker_with_keep_jobs_stops() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     executor.actions[0] = run_forever
-    async with WorkerHarness(scheduler, executor, SITE):
+    async with WorkerHarness(scheduler, executor, SITE, keep_jobs=True):
         claims = await dispatch_and_grant(scheduler)
         await executor.wait_until(lambda: bool(executor.started))
         stopped_s = now_s()
     assert executor.stopped == [(claims.claims[0].ref, None)]
     assert now_s() == stopped_s
-    leaving = await scheduler.next_heartbeat(lambda heartbeat: heartbeat.state == "leaving")
-    assert [held.n for held in leaving.attempts] == [0]
+    assert [held.n for held in (await _get_last_heartbeat(scheduler)).attempts] == [0]
 
 
 @virtual_time
-async def test_non_job_task_can_finish_within_grace_period_and_is_reported() -> None:
-    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.ENV)
+async def test_job_on_another_host_is_neither_awaited_nor_stopped() -> None:
+    scheduler = await start_fake_scheduler()
+    executor = ScriptedExecutor()
+    executor.actions[0] = run_forever
+    dispatch = scheduler.make_dispatch()
+    token = scheduler.make_token(dispatch, "old")
+    executor.recoverable = [AssignedAttempt(dispatch, SITE, token, InstanceId("old"), None, lambda *_: None)]
+    async with WorkerHarness(scheduler, executor, SITE, detached_jobs=True):
+        await executor.wait_until(lambda: bool(executor.started))
+        stopped_s = now_s()
+    assert executor.stopped == [(dispatch.ref, None)]
+    assert now_s() == stopped_s
 
-    async def wait(_assignment: AssignedAttempt) -> str:
-        await asyncio.sleep(3)
-        return "built"
 
-    executor.actions = {0: wait, 1: run_forever}
-    async with WorkerHarness(scheduler, executor, SITE, slots=2):
+@pytest.mark.parametrize("kind", [TaskKind.ENV, TaskKind.STAGE, TaskKind.JOB, TaskKind.CALL])
+@virtual_time
+async def test_stopping_worker_finishes_what_fits_into_grace_period_and_hands_back_the_rest(kind: TaskKind) -> None:
+    scheduler = await start_fake_scheduler()
+    executor = ScriptedExecutor(kind)
+
+    async def wait(assignment: AssignedAttempt) -> int:
+        await asyncio.sleep([4.9, 5.1][assignment.ref.n])
+        return assignment.ref.n
+
+    executor.actions = {0: wait, 1: wait}
+    async with WorkerHarness(scheduler, executor, SITE, slots=3, grace_s=5.0) as worker:
+        task_queue = worker.service.identity.task_queues[0]
         for n in (0, 1):
-            await scheduler.send_dispatches(scheduler.make_dispatch(n, kind=TaskKind.ENV), task_queue="env")
+            await scheduler.send_dispatches(scheduler.make_dispatch(n, kind=kind), task_queue=task_queue, claim=True)
             await scheduler.grant(await scheduler.next_claims())
         await executor.wait_until(lambda: len(executor.started) == 2)
-        await scheduler.send_dispatches(scheduler.make_dispatch(2, kind=TaskKind.ENV), task_queue="env")
-    assert (await scheduler.next_report()).output == "built"
-    assert executor.stopped[0][1] is None
-    assert now_s() < 6
-    assert len(scheduler.get_queue("dispatches.env")) == 1
+        worker.service.stop()
+        await scheduler.next_heartbeat(lambda heartbeat: heartbeat.state == "draining")
+        await scheduler.send_dispatches(scheduler.make_dispatch(2, kind=kind), task_queue=task_queue, claim=True)
+        report = await scheduler.next_report()
+        await asyncio.sleep(0.5)
+        await scheduler.send_receipts(report)
+    assert report.output == 0
+    assert [(ref.n, reason) for ref, reason in executor.stopped] == [(1, "revoked")]
+    assert sorted(ref.n for ref in executor.cleaned_up) == [0, 1]
+    assert len(scheduler.get_queue(f"dispatches.{task_queue}")) == 1
+    last = await _get_last_heartbeat(scheduler)
+    assert list(last.attempts) == []
+    assert [ended.instance_id for ended in last.ended_instances] == [last.instance_id]
+
+
+@virtual_time
+async def test_job_that_must_not_start_twice_is_not_handed_back() -> None:
+    scheduler = await start_fake_scheduler()
+    executor = ScriptedExecutor()
+    executor.actions[0] = run_forever
+    dispatch = scheduler.make_dispatch().model_copy(update={"on_lost": "hold"})
+    async with WorkerHarness(scheduler, executor, SITE):
+        await scheduler.send_dispatches(dispatch)
+        await scheduler.grant(await scheduler.next_claims())
+        await executor.wait_until(lambda: bool(executor.started))
+    assert executor.stopped == [(dispatch.ref, None)]
+    assert [held.n for held in (await _get_last_heartbeat(scheduler)).attempts] == [0]
+
+
+@virtual_time
+async def test_attempt_that_does_not_stop_in_time_keeps_its_lease() -> None:
+    async def ignore_first_stop(_assignment: AssignedAttempt) -> None:
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await asyncio.Event().wait()
+
+    scheduler = await start_fake_scheduler()
+    executor = ScriptedExecutor()
+    executor.actions[0] = ignore_first_stop
+    async with WorkerHarness(scheduler, executor, SITE):
+        await dispatch_and_grant(scheduler)
+        await executor.wait_until(lambda: bool(executor.started))
+    assert [held.n for held in (await _get_last_heartbeat(scheduler)).attempts] == [0]
 
 
 @virtual_time

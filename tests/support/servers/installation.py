@@ -91,6 +91,7 @@ class LocalInstallation:
             "WARRENER_STORE": self.store_url,
             # The workers share one machine with all the other processes.
             "WARRENER_LOAD_THROTTLE": os.environ.get("WARRENER_LOAD_THROTTLE", "false"),
+            "WARRENER_KEEP_JOBS": "true",  # They are restarted under the same names, as systemd would do it.
             **self._settings,
         }
 

@@ -1,7 +1,6 @@
 """Drains a worker on SIGUSR1: it accepts no more work, and exits cleanly after its last attempt.
 
-Use this for a worker that will not come back. SIGTERM, in contrast, stops the worker quickly and leaves its jobs
-running for the next worker process to recover.
+SIGTERM also drains a worker, but only within the setting `stop_timeout`. See `AttemptManager.close`.
 """
 
 from __future__ import annotations

@@ -259,6 +259,12 @@ class SpooledReportSender:
             self._progress_made.clear()
             await self._progress_made.wait()
 
+    async def wait_for_receipts(self) -> None:
+        """Wait until a scheduler has acknowledged every report."""
+        while self._entries:
+            self._progress_made.clear()
+            await self._progress_made.wait()
+
     # ── Spooling ──
 
     async def run_writer(self) -> None:

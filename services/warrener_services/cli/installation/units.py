@@ -249,6 +249,7 @@ def build_pool_units(join: JoinDefinition) -> list[Unit]:
             f"pool-{name}",
             "worker --kinds job,stage,env",
             {"host": join.host, "gateway": join.gateway, "site": f"{name}-{join.host}", "sandbox": "true"}
+            | {"keep_jobs": "true"}  # The unit has `KillMode=process`.
             | pool.settings,
             {"broker_file": pool.broker},
             {key: join.keys[key] for key in _WORKER_KEYS},

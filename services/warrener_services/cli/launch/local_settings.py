@@ -29,6 +29,7 @@ def load_local_settings(
         "join": "",
         "store": "",
         "worker": "",
+        "keep_jobs": True,  # There is no other worker to which they could be handed back.
     }
     if slots is not None:
         overrides["slots"] = slots

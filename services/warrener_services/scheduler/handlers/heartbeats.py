@@ -219,7 +219,7 @@ def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:
         elif row.state not in LEASED_STATES or row.policy.on_lost != "retry":
             continue
         elif is_harmless or ended[row.instance_id].graceful or not record_worker_crash(tick, row):
-            requeue(tick, row)
+            requeue(tick, row, "its worker was stopped" if heartbeat.state == "leaving" else None)
 
 
 def _record_direct_crashes(tick: Tick, heartbeat: Heartbeat, instances: Sequence[EndedWorkerInstance]) -> None:
