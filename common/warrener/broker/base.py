@@ -5,8 +5,8 @@ The broker only delivers messages; the database is the source of truth. Every im
 * `publish` returns once the broker has accepted the message (in RabbitMQ, after the publisher confirm). If the confirm
   times out, the message may still have arrived, so every consumer must be idempotent.
 * A broker that is low on memory or disk space blocks publishers. `publish` then waits for a limited time and raises
-  `BrokerBlockedError` with the broker's reason. Nothing is sent during the wait, so messages do not pile up in the
-  connection. Consuming and acknowledging keep working.
+  `BrokerBlockedError`. Nothing is sent during the wait, so messages do not pile up in the connection.
+  Consuming and acknowledging keep working.
 * Many publishes can be in flight concurrently. Each one waits only for its own confirm.
 * An unacknowledged message is delivered again, marked `redelivered`, when its subscription closes or its connection is
   lost. Acknowledging or requeueing a delivery from a lost connection has no effect.
@@ -175,7 +175,7 @@ class Broker(AsyncCloseable, Protocol):
         ...
 
     async def publish_best_effort(self, messages: Sequence[Message]) -> None:
-        """Publish a batch of messages that may be lost, and wait until the broker has accepted the last one.
+        """Publish a batch of messages that may be lost, and wait until the broker has confirmed them.
 
         A message that matches no queue is dropped.
 

@@ -85,23 +85,21 @@ async def receive_until(subscription: QueueSubscription, *expected: str) -> list
     return seen
 
 
-@pytest.mark.parametrize(("what", "name"), [(MEMORY, "memory alarm"), (DISK, "disk alarm")], ids=["memory", "disk"])
-async def test_alarm_blocks_publishers_with_reason_while_consumers_continue(
-    rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect, what: tuple[str, str, str], name: str
+@pytest.mark.parametrize("what", [MEMORY, DISK], ids=["memory", "disk"])
+async def test_alarm_blocks_publishers_while_consumers_continue(
+    rabbitmq: RabbitMQNode, amqp_url: str, connect: Connect, what: tuple[str, str, str]
 ) -> None:
     broker = connect(amqp_url)
     jobs = await broker.subscribe([JOBS], prefetch=1)
     await broker.publish(make_message("before"))
     await broker.publish(make_message("waits in its queue"))
     async with alarm(rabbitmq, what):
-        with pytest.raises(BrokerBlockedError, match=rf"dispatches/1.*is blocked: {name} \(low on"):
+        with pytest.raises(BrokerBlockedError, match=r"dispatches/1.*is blocked by a memory or disk alarm"):
             await broker.publish(make_message("on its way when the alarm began"))
-        assert broker.get_error()
-        assert f"is blocked: {name}" in broker.get_error()
+        assert "is blocked" in broker.get_error()
         async with asyncio.timeout(5):
             await receive_until(jobs, "before", "waits in its queue")
     await broker.publish(make_message("after"))
-    assert not broker.get_error()
     assert not broker.get_error()
     await receive_until(jobs, "after")
 
@@ -166,7 +164,7 @@ async def test_installation_survives_alarm_without_losing_runs(tmp_path: Path) -
                 during = [await client.submit(WORKFLOW, {"code": number % 2}) for number in range(10)]
                 health = await wait_until(client.get_health, lambda health: not health.broker)
                 assert health.store
-                assert "is blocked: memory alarm (low on memory)" in health.broker_error
+                assert "is blocked by a memory or disk alarm" in health.broker_error
                 assert (await during[0].status()).state != "succeeded"
                 await wait_until(lambda: "the broker is blocked" in fleet.read_log("scheduler"))
             ends = [(await run.wait(30)).state for run in during]
@@ -192,7 +190,7 @@ async def test_alarm_that_a_pool_causes_is_reported_and_ends_when_its_user_is_de
             await (await _when_up(client)).wait(120)
             attack = asyncio.create_task(_publish_without_commit(url))
             try:
-                await wait_until(client.list_alerts, lambda alerts: "memory alarm" in str(alerts), timeout_s=120)
+                await wait_until(client.list_alerts, lambda alerts: "disk alarm" in str(alerts), timeout_s=120)
                 during = [await client.submit(WORKFLOW) for _ in range(5)]
                 channels = node.ctl("list_channels", "user", "messages_uncommitted")
                 assert re.findall(r"^(\S+)\t[1-9]", channels, re.MULTILINE) == [user]

@@ -13,7 +13,7 @@ from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.rabbitmq import RabbitMQNode
 from warrener.broker.base import Message
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
-from warrener.broker.rabbitmq.topology import close_channel, open_channel
+from warrener.broker.rabbitmq.channels import close_channel, open_channel
 from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 
 pytestmark = pytest.mark.rabbitmq
@@ -61,4 +61,4 @@ async def test_slow_closing_of_a_channel_leaves_the_connection_open(rabbitmq: Ra
         proxy.cut("back")
         await close_channel(closed)
         proxy.heal()
-        await other.basic_qos(prefetch_count=1)
+        await other.set_qos(prefetch_count=1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import shlex
 from collections.abc import AsyncIterator, Callable
@@ -11,7 +12,6 @@ from pathlib import Path
 
 import aio_pika
 import pytest
-from aiormq.channel import Channel
 from structlog.testing import capture_logs
 
 import warrener
@@ -20,7 +20,6 @@ from tests.support.waiting import retry_until_success, wait_until
 from warrener.broker.base import BrokerDelivery, Message, QueueSubscription
 from warrener.broker.factory import open_broker
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
-from warrener.broker.rabbitmq.topology import rebind_queues
 from warrener.broker.topology import (
     CONTROL_EXCHANGE,
     DEAD_LETTER_EXCHANGE,
@@ -282,25 +281,6 @@ async def test_broker_can_be_closed_at_any_stage_of_connecting(node: RabbitMQNod
             subscribing.exception()
 
 
-async def test_cancelled_rebind_leaves_no_channel_open(amqp_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def wait_for_ever(*_: object, **__: object) -> None:
-        await asyncio.Event().wait()
-
-    monkeypatch.setattr(Channel, "basic_qos", wait_for_ever)
-    async with await aio_pika.connect(amqp_url) as connection:
-        transport = connection.transport
-        assert transport is not None
-        for _ in range(3):
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.1):
-                    await rebind_queues(connection, [])
-        assert [
-            channel
-            for channel in transport.connection.channels.values()
-            if channel is not None and not channel.is_closed
-        ] == []
-
-
 @pytest.mark.slow
 async def test_policy_limits_existing_dead_letter_queue(node, amqp_url, connect):
     """docs/operating/deploying.md recommends a policy, because the arguments of an existing queue cannot change."""
@@ -326,3 +306,20 @@ async def test_subscription_that_times_out_while_closing_returns_its_messages(am
     await first.close()
     second = await broker.subscribe([JOBS], prefetch=10)
     assert (await receive_until(second, "a"))["a"].redelivered
+
+
+async def test_short_subscriptions_and_declarations_leave_no_channels_in_memory(amqp_url, connect):
+    broker = connect(amqp_url, timeout_s=30)
+
+    async def count_channels_after(requests: int) -> int:
+        for number in range(requests):
+            await broker.declare([JOBS])
+            subscription = await broker.subscribe([get_control_queue(f"me{number}", "wake")], prefetch=1)
+            await broker.publish(make_message("reply", key="wake", exchange=CONTROL_EXCHANGE))
+            await subscription.receive(1)
+            await subscription.close()
+        gc.collect()
+        return sum(type(item) is aio_pika.Channel for item in gc.get_objects())
+
+    before = await count_channels_after(2)
+    assert await count_channels_after(20) <= before

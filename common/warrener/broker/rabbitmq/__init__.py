@@ -1,1 +1,1 @@
-"""The RabbitMQ implementation of the broker interface, built on aio-pika and aiormq."""
+"""The RabbitMQ implementation of the broker interface, built on aio-pika."""

@@ -8,44 +8,32 @@ with many messages in flight.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Self, TypeVar
 
-import structlog
-from aiormq.exceptions import ChannelNotFoundEntity
+from aio_pika.abc import AbstractConnection
+from aio_pika.exceptions import DeliveryError, PublishError
 
 from warrener.broker.base import Message, QueueDeclaration, QueueLostCallback
-from warrener.broker.rabbitmq.connection import BrokerResourceAlarm, ReconnectingConnection, parse_broker_url
-from warrener.broker.rabbitmq.errors import describe_channel_closure, describe_error, translate_errors
-from warrener.broker.rabbitmq.frame_codec import AmqpConnection
-from warrener.broker.rabbitmq.publisher import ConfirmPublisher, MessageNackedError, MessageReturnedError
+from warrener.broker.rabbitmq.channels import ChannelPool, open_channel
+from warrener.broker.rabbitmq.connection import ReconnectingConnection, describe_alarm, parse_broker_url
+from warrener.broker.rabbitmq.errors import describe_error, translate_errors
+from warrener.broker.rabbitmq.publisher import ConfirmPublisher
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
 from warrener.broker.rabbitmq.topology import (
     check_upstream_exchange,
     declare_exchanges,
     declare_queues,
     find_missing_queues,
-    open_channel,
-    open_temporary_channel,
-    rebind_queues,
 )
 from warrener.broker.topology import find_destination_queue
 from warrener.broker.validation import build_nack_error, build_unroutable_error, check_publishable, is_publishable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.concurrency import cancel_and_wait
-from warrener.core.errors import BrokerUnavailableError
+from warrener.core.errors import BrokerBlockedError, BrokerUnavailableError
 from warrener.core.pools import parse_pool_user
 
-_REBIND_INTERVAL_S = 3.0
-"""How often queue bindings are declared again.
-
-A shorter interval restores deleted bindings sooner, but the broker has to check every binding of every service each
-time.
-"""
-
 T = TypeVar("T")
-log = structlog.get_logger(__name__)
 
 
 class RabbitMQBroker(AsyncCloseable):
@@ -63,7 +51,7 @@ class RabbitMQBroker(AsyncCloseable):
             timeout_s=timeout_s,
             prepare=self._prepare_publishing,
         )
-        self._consume_connection: ReconnectingConnection[AmqpConnection] = ReconnectingConnection(
+        self._consume_connection: ReconnectingConnection[ChannelPool] = ReconnectingConnection(
             nodes,
             name=f"{name} consume",
             heartbeat_s=heartbeat_s,
@@ -71,13 +59,12 @@ class RabbitMQBroker(AsyncCloseable):
             prepare=self._prepare_exchanges,
         )
         self._rejecting_queues: dict[tuple[str, str], QueueDeclaration] = {}
-        self._alarm = BrokerResourceAlarm(self._publish_connection.address)
+        self._publisher: ConfirmPublisher | None = None  # The most recent one.
         self._subscriptions: dict[AmqpSubscription, None] = {}
         self._closed = False
         self._tasks = [
             asyncio.create_task(self._publish_connection.run(), name=f"broker connection {name} publish"),
             asyncio.create_task(self._consume_connection.run(), name=f"broker connection {name} consume"),
-            asyncio.create_task(self._rebind_periodically(), name=f"bindings of {name}"),
         ]
 
     @classmethod
@@ -89,7 +76,7 @@ class RabbitMQBroker(AsyncCloseable):
             name: The connection name that the broker's administrators see.
             timeout_s: How long a call waits for the broker.
             heartbeat_s: The AMQP heartbeat interval. An unresponsive broker is detected after three intervals plus
-                three seconds. Smaller values cause slightly more traffic.
+                three to five seconds. Smaller values cause slightly more traffic.
 
         Raises:
             InvalidSettingsError: If the URL is invalid.
@@ -99,45 +86,45 @@ class RabbitMQBroker(AsyncCloseable):
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         queues = self._register_queues(queues)
         with translate_errors(f"declaring queues at {self._consume_connection.address}"):
-            connection = await self._wait_for_connection(self._consume_connection)
+            channels = await self._wait_for_connection(self._consume_connection)
             async with asyncio.timeout(self._timeout_s):
-                missing = await find_missing_queues(connection, queues)
+                missing = await find_missing_queues(channels, queues)
                 # Use a separate channel, because the broker closes it if a queue has different arguments.
-                async with open_temporary_channel(connection) as channel:
+                async with channels.borrow() as channel:
                     await declare_queues(channel, queues, quorum=self._quorum)
         return missing
 
     async def publish(self, message: Message) -> None:
         check_publishable(message)
-        try:
-            await self._send_and_confirm(message.kind, lambda publisher: publisher.publish(message))
-        except MessageReturnedError as error:
-            raise build_unroutable_error(message) from error
-        except MessageNackedError as error:
-            route = message.exchange, message.routing_key
-            queue = self._rejecting_queues.get(route) or find_destination_queue(*route)
-            raise build_nack_error(message, queue) from error
+        await self._send_and_confirm(message.kind, lambda publisher: self._publish_or_explain(publisher, message))
 
     async def publish_best_effort(self, messages: Sequence[Message]) -> None:
         publishable = [message for message in messages if is_publishable(message)]
         if publishable:
-            with suppress(MessageNackedError):
-                await self._send_and_confirm(
-                    publishable[0].kind, lambda publisher: publisher.publish_best_effort(publishable)
-                )
+            kind = publishable[0].kind
+            await self._send_and_confirm(kind, lambda publisher: publisher.publish_best_effort(publishable))
 
-    async def _send_and_confirm(self, kind: str, send: Callable[[ConfirmPublisher], asyncio.Future[None]]) -> None:
-        """Call `send` and wait for the publisher confirm, first waiting for any resource alarm to clear."""
-        with translate_errors(f"publishing a {kind} message at {self._publish_connection.address}"):
+    async def _publish_or_explain(self, publisher: ConfirmPublisher, message: Message) -> None:
+        try:
+            await publisher.publish(message)
+        except PublishError as error:
+            raise build_unroutable_error(message) from error
+        except DeliveryError as error:
+            route = message.exchange, message.routing_key
+            queue = self._rejecting_queues.get(route) or find_destination_queue(*route)
+            raise build_nack_error(message, queue) from error
+
+    async def _send_and_confirm(self, kind: str, send: Callable[[ConfirmPublisher], Awaitable[None]]) -> None:
+        """Call `send` with the current publisher, and report a timeout during a resource alarm as that alarm."""
+        address = self._publish_connection.address
+        with translate_errors(f"publishing a {kind} message at {address}"):
             publisher = await self._wait_for_connection(self._publish_connection)
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    if self._alarm.reason:
-                        await self._alarm.wait_until_cleared()
                     await send(publisher)
             except TimeoutError as error:
-                if self._alarm.reason:
-                    raise self._alarm.build_blocked_error(kind) from error
+                if await publisher.check_alarm():
+                    raise BrokerBlockedError(f"publishing a {kind} message: {describe_alarm(address)}") from error
                 raise
 
     async def subscribe(
@@ -173,7 +160,9 @@ class RabbitMQBroker(AsyncCloseable):
         for connection in (self._publish_connection, self._consume_connection):
             if not connection.is_connected:
                 return str(connection.build_unavailable_error())
-        return self._alarm.describe()
+        if self._publisher is not None and self._publisher.is_blocked:
+            return describe_alarm(self._publish_connection.address)
+        return ""
 
     def reconnect(self, reason: str) -> None:
         self._publish_connection.reconnect(reason)
@@ -184,29 +173,6 @@ class RabbitMQBroker(AsyncCloseable):
         while self._subscriptions:
             await self._subscriptions.popitem()[0].close()
         await cancel_and_wait(*self._tasks)
-
-    async def _rebind_periodically(self) -> None:
-        """Periodically rebind the consumed queues, because someone may delete a binding or a whole exchange."""
-        while True:
-            await asyncio.sleep(_REBIND_INTERVAL_S)
-            queues = [queue for subscription in self._subscriptions for queue in subscription.queues if queue.bindings]
-            if not queues or not self._consume_connection.is_connected:
-                continue
-            try:
-                with translate_errors("rebinding queues"):
-                    async with asyncio.timeout(self._timeout_s):
-                        await self._rebind(queues)
-            except BrokerUnavailableError as error:
-                log.debug("cannot rebind queues", reason=str(error))
-
-    async def _rebind(self, queues: Sequence[QueueDeclaration]) -> None:
-        connection = await self._consume_connection.get()
-        try:
-            await rebind_queues(connection, queues)
-        except ChannelNotFoundEntity as error:
-            log.warning("exchange or queue missing, declaring it again", reason=describe_error(error))
-            await declare_exchanges(connection)
-            await rebind_queues(connection, queues)
 
     def _remove_subscription(self, subscription: AmqpSubscription) -> None:
         self._subscriptions.pop(subscription, None)
@@ -222,21 +188,27 @@ class RabbitMQBroker(AsyncCloseable):
         )
         return queue_list
 
-    async def _prepare_exchanges(self, connection: AmqpConnection) -> AmqpConnection:
+    async def _prepare_exchanges(self, connection: AbstractConnection) -> ChannelPool:
+        channels = ChannelPool(connection)
         if parse_pool_user(self.user) is None:
-            await declare_exchanges(connection)
-        return connection
+            await declare_exchanges(channels)
+        return channels
 
-    async def _prepare_publishing(self, connection: AmqpConnection) -> ConfirmPublisher:
+    async def _prepare_publishing(self, connection: AbstractConnection) -> ConfirmPublisher:
+        channels = await self._prepare_exchanges(connection)
         pool = parse_pool_user(self.user)
-        await (declare_exchanges(connection) if pool is None else check_upstream_exchange(connection, pool))
+        if pool is not None:
+            await check_upstream_exchange(channels, pool)
         channel = await open_channel(connection, confirms=True)
-        self._alarm.watch(connection)
+
+        def reconnect(_: object, error: BaseException | None) -> None:
+            if connection.transport is not None:  # Otherwise, its successor may already be connected.
+                self._publish_connection.reconnect(describe_error(error) if error else "the channel was closed")
+
         # The broker closes the channel if an exchange has been deleted. Reconnecting declares the exchange again.
-        channel.closing.add_done_callback(
-            lambda closing: self._publish_connection.reconnect(describe_channel_closure(closing))
-        )
-        return ConfirmPublisher(connection, channel, self.user)
+        channel.close_callbacks.add(reconnect)
+        self._publisher = ConfirmPublisher(connection, channel, self.user)
+        return self._publisher
 
     async def _wait_for_connection(self, connection: ReconnectingConnection[T]) -> T:
         self._check_open()

@@ -1,4 +1,4 @@
-"""RabbitMQ connection management: URL parsing, automatic reconnection and resource alarms.
+"""RabbitMQ connection management: URL parsing and automatic reconnection.
 
 A broker URL lists one or more cluster nodes, and may select the queue type:
 
@@ -7,11 +7,6 @@ A broker URL lists one or more cluster nodes, and may select the queue type:
 aio-pika's `RobustConnection` is deliberately not used. If it fails once to restore a channel (for example, because a
 queue has different arguments), the consumer is lost permanently while the connection still looks healthy.
 `ReconnectingConnection` instead drops the whole connection after any failure and rebuilds everything.
-
-When RabbitMQ is low on memory or disk space, it raises an alarm, notifies publishers and stops reading from their
-connections. Messages written to a blocked connection would sit in its buffers and then all arrive together when the
-alarm clears. Publishers therefore write nothing during an alarm. They wait for it to clear, and if they time out first,
-they get an error with the alarm's reason.
 """
 
 from __future__ import annotations
@@ -25,16 +20,16 @@ from random import SystemRandom
 from typing import Generic, TypeVar
 
 import structlog
-from aio_pika.abc import AbstractConnection
-from aio_pika.connection import make_url
-from aiormq import spec
+from aio_pika import Connection
+from aio_pika.abc import AbstractConnection, UnderlayConnection
+from aio_pika.exceptions import ChannelInvalidStateError
 from yarl import URL
 
 from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error
-from warrener.broker.rabbitmq.frame_codec import AmqpConnection, install_lenient_decoders
+from warrener.broker.rabbitmq.lenient_decoding import install_lenient_decoders
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import count_cancellations, raise_if_cancelled
-from warrener.core.errors import BrokerBlockedError, BrokerUnavailableError, InvalidSettingsError
+from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError
 from warrener.core.redaction import URL_ENCODING_HINT, has_unencoded_password
 
 _URL_FORMAT_HINT = (
@@ -95,14 +90,6 @@ _MAX_BACKOFF_S = 3.0
 _CLOSE_TIMEOUT_S = 5.0
 _CONNECT_TIMEOUT_S = 5.0
 """The timeout of one connection attempt. It is short, so that reconnecting after a network outage is not delayed."""
-_LIVENESS_INTERVAL_S = 1.0
-_MAX_MISSED_HEARTBEATS = 3
-"""The number of silent heartbeat intervals after which a connection counts as lost.
-
-The broker sends two heartbeats per interval. aiormq's own check has a longer timeout and runs rarely.
-"""
-_MIN_IDLE_TIMEOUT_S = 5.0
-_LAST_FRAME_TIME_ATTR = "_Connection__last_frame_time"
 
 log = structlog.get_logger(__name__)
 
@@ -125,12 +112,11 @@ class ReconnectingConnection(Generic[T]):
         name: str,
         heartbeat_s: int,
         timeout_s: float,
-        prepare: Callable[[AmqpConnection], Awaitable[T]],
+        prepare: Callable[[AbstractConnection], Awaitable[T]],
     ) -> None:
         self.address = nodes.display_address
         self._urls = [url.update_query(heartbeat=str(heartbeat_s), name=name) for url in nodes.urls]
         self._name = name
-        self._idle_timeout_s = max(_MIN_IDLE_TIMEOUT_S, heartbeat_s * _MAX_MISSED_HEARTBEATS)
         self._timeout_s = timeout_s
         self._prepare = prepare
         self._resource: T | None = None
@@ -189,7 +175,7 @@ class ReconnectingConnection(Generic[T]):
         """Open one connection and keep it until it is lost."""
         # Create the object before connecting, so that it can be closed even if connecting fails. An unclosed connection
         # tries to close itself when it is garbage collected, which can happen in any thread.
-        connection = AmqpConnection(make_url(self._urls[self._node_index % len(self._urls)]))
+        connection = Connection(self._urls[self._node_index % len(self._urls)])
         try:
             async with asyncio.timeout(min(self._timeout_s, _CONNECT_TIMEOUT_S)):
                 await connection.connect()
@@ -199,24 +185,11 @@ class ReconnectingConnection(Generic[T]):
                 self._resource = await self._prepare(connection)
             raise_if_cancelled()
             self._on_connected()
-            raise BrokerUnavailableError(await self._wait_for_disconnect(connection, lost))
+            raise BrokerUnavailableError(await lost)
         finally:
             self._resource = None
             self._connected.clear()
             await _close_connection(connection)
-
-    async def _wait_for_disconnect(self, connection: AmqpConnection, lost: asyncio.Future[str]) -> str:
-        """Wait until the connection is closed or has been silent for too long, and return the reason."""
-        loop = asyncio.get_running_loop()
-        checked_at_s = loop.time()
-        while not (await asyncio.wait([lost], timeout=_LIVENESS_INTERVAL_S))[0]:
-            late_s, checked_at_s = loop.time() - checked_at_s - _LIVENESS_INTERVAL_S, loop.time()
-            if late_s > _LIVENESS_INTERVAL_S or connection.transport is None:
-                continue  # This process was stalled, so frames that arrived in the meantime have not been read yet.
-            silent_s = checked_at_s - getattr(connection.transport.connection, _LAST_FRAME_TIME_ATTR, checked_at_s)
-            if silent_s > self._idle_timeout_s:
-                return f"no data received from the broker for {silent_s:.0f} s"
-        return lost.result()
 
     @staticmethod
     def _mark_lost(lost: asyncio.Future[str], error: BaseException | None) -> None:
@@ -241,80 +214,32 @@ class ReconnectingConnection(Generic[T]):
         return compute_backoff_s(rounds, self._rng, initial_s=_INITIAL_BACKOFF_S, max_s=_MAX_BACKOFF_S)
 
 
-async def _close_connection(connection: AmqpConnection) -> None:
+async def _close_connection(connection: AbstractConnection) -> None:
     with suppress(*AMQP_ERRORS):
         async with asyncio.timeout(_CLOSE_TIMEOUT_S):
             await connection.close()
 
 
-_ALARM_NAMES = {
-    "low on memory": "memory alarm",
-    "low on disk": "disk alarm",
-    "low on memory & disk": "memory and disk alarm",
-}
-"""Maps the reasons in `connection.blocked` frames to the alarm names that RabbitMQ's own tools use."""
-
-_BLOCKED_HANDLER_ATTR = "_Connection__handle_connection_blocked"
-_UNBLOCKED_HANDLER_ATTR = "_Connection__handle_connection_unblocked"
-"""aiormq does not expose the reason for an alarm. Only these private methods of its connection receive it."""
+def get_transport(connection: AbstractConnection) -> UnderlayConnection:
+    """Return the transport of a connection. Raise `ChannelInvalidStateError` if the connection has been closed."""
+    if connection.transport is None:
+        raise ChannelInvalidStateError("the connection was closed")
+    return connection.transport
 
 
-class BrokerResourceAlarm:
-    """Tracks whether the broker has blocked the current connection because of a memory or disk alarm."""
+async def is_blocked(transport: UnderlayConnection) -> bool:
+    """Return whether the broker blocks a connection because of an alarm. It blocks only those that have published."""
+    try:
+        async with asyncio.timeout(0):
+            await transport.ready()  # This waits only while the connection is blocked.
+    except TimeoutError:
+        return True
+    return False
 
-    def __init__(self, address: str) -> None:
-        self._address = address
-        self._cleared = asyncio.Event()
-        self._cleared.set()
-        self.reason = ""
-        """The broker's reason for the alarm, or an empty string if there is no alarm."""
 
-    def watch(self, connection: AbstractConnection) -> None:
-        """Start tracking alarms on a new connection, which is initially unblocked."""
-        self._clear()
-        assert connection.transport is not None
-        aiormq_connection = connection.transport.connection
-        handle_blocked, handle_unblocked = (
-            getattr(aiormq_connection, _BLOCKED_HANDLER_ATTR),
-            getattr(aiormq_connection, _UNBLOCKED_HANDLER_ATTR),
-        )
-
-        async def on_blocked(frame: spec.Connection.Blocked) -> None:
-            self._activate(str(frame.reason))
-            await handle_blocked(frame)
-
-        async def on_unblocked(frame: spec.Connection.Unblocked) -> None:
-            self._clear()
-            await handle_unblocked(frame)
-
-        setattr(aiormq_connection, _BLOCKED_HANDLER_ATTR, on_blocked)
-        setattr(aiormq_connection, _UNBLOCKED_HANDLER_ATTR, on_unblocked)
-
-    async def wait_until_cleared(self) -> None:
-        """Wait until there is no alarm. The caller must apply a timeout."""
-        await self._cleared.wait()
-
-    def describe(self) -> str:
-        """Describe the alarm and how to resolve it. Return an empty string if there is no alarm."""
-        if not self.reason:
-            return ""
-        name = _ALARM_NAMES.get(self.reason, "alarm")
-        return (
-            f"the broker at {self._address} is blocked: {name} ({self.reason}); it will accept messages again "
-            "when the alarm clears, so let its queues drain, or give it more memory or disk space"
-        )
-
-    def build_blocked_error(self, kind: str) -> BrokerBlockedError:
-        """Build the error for a publisher that timed out waiting for the alarm to clear."""
-        return BrokerBlockedError(f"publishing a {kind} message: {self.describe()}")
-
-    def _activate(self, reason: str) -> None:
-        self.reason = reason or "no reason given"
-        self._cleared.clear()
-        log.warning("the broker is blocked", broker=self._address, reason=self.reason)
-
-    def _clear(self) -> None:
-        if self.reason:
-            log.info("the broker accepts messages again", broker=self._address)
-        self.reason = ""
-        self._cleared.set()
+def describe_alarm(address: str) -> str:
+    """Say that the broker at an address is blocked, and what to do about it."""
+    return (
+        f"the broker at {address} is blocked by a memory or disk alarm, which `rabbitmq-diagnostics alarms` shows; "
+        "let its queues drain, or give it more memory or disk space"
+    )

@@ -8,17 +8,16 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from random import SystemRandom
-from typing import cast
 
 import aio_pika
 from aio_pika.abc import AbstractConnection
-from aio_pika.connection import make_url
-from aiormq.exceptions import ChannelAccessRefused, ChannelNotFoundEntity
+from aio_pika.exceptions import ChannelNotFoundEntity
+from aiormq.exceptions import ChannelAccessRefused
 from yarl import URL
 
-from warrener.broker.rabbitmq.connection import BrokerNodes, BrokerResourceAlarm, parse_broker_url
+from warrener.broker.rabbitmq.channels import open_channel
+from warrener.broker.rabbitmq.connection import BrokerNodes, describe_alarm, get_transport, is_blocked, parse_broker_url
 from warrener.broker.rabbitmq.errors import describe_error, translate_errors
-from warrener.broker.rabbitmq.topology import open_channel
 from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES, get_upstream_exchange
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
@@ -83,18 +82,14 @@ async def diagnose_broker(url: str, queues: Sequence[str]) -> list[BrokerDiagnos
 
 async def _diagnose_node(url: URL, queues: Sequence[str]) -> BrokerDiagnostics | BrokerUnavailableError:
     address = BrokerNodes([url]).display_address
-    connection = aio_pika.Connection(
-        make_url(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
-    )
-    alarm = BrokerResourceAlarm(address)
+    connection = aio_pika.Connection(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
     try:
         with translate_errors(f"no connection to the broker at {address}"):
             async with asyncio.timeout(_TIMEOUT_S):
                 await connection.connect()
-        alarm.watch(connection)
         with translate_errors(f"inspecting the broker at {address}"):
             async with asyncio.timeout(_INSPECTION_TIMEOUT_S):
-                return await _collect_diagnostics(connection, address, queues, parse_pool_user(url.user or ""), alarm)
+                return await _collect_diagnostics(connection, address, queues, parse_pool_user(url.user or ""))
     except BrokerUnavailableError as error:
         return error
     finally:
@@ -108,35 +103,34 @@ async def _collect_diagnostics(
     address: str,
     queues: Sequence[str],
     pool: str | None,
-    alarm: BrokerResourceAlarm,
 ) -> BrokerDiagnostics:
-    assert connection.transport is not None
-    aiormq_connection = connection.transport.connection
-    server_properties = cast("Mapping[str, object]", getattr(aiormq_connection, "server_properties", None) or {})
-    tuned = getattr(aiormq_connection, "connection_tune", None)
+    transport = get_transport(connection)
+    server_properties = transport.connection.server_properties
     exchanges = list(EXCHANGES) if pool is None else [get_upstream_exchange(pool)]
     missing = [name for name in exchanges if not await _has_exchange(connection, name)]
     queue_diagnostics = {name: await _inspect_queue(connection, name) for name in queues if pool is None}
+    has_excess_permissions = pool is not None and await _can_create_queue(connection, pool)
+    # This comes last, because a blocked broker answers nothing on a connection that has published.
     round_trip_s, refused = (None, "") if missing else await _try_round_trip(connection, pool)
     return BrokerDiagnostics(
         address=address,
         product=_to_text(server_properties.get("product")) or "a broker",
         version=_to_text(server_properties.get("version")),
-        heartbeat_s=int(getattr(tuned, "heartbeat", 0) or 0),
+        heartbeat_s=transport.connection.connection_tune.heartbeat,
         round_trip_s=round_trip_s,
         access_error=refused,
         missing_exchanges=missing,
         queues=queue_diagnostics,
-        alarm=alarm.describe(),
+        alarm=describe_alarm(address) if await is_blocked(transport) else "",
         pool=pool,
-        has_excess_permissions=pool is not None and await _can_create_queue(connection, pool),
+        has_excess_permissions=has_excess_permissions,
     )
 
 
 async def _has_exchange(connection: AbstractConnection, exchange: str) -> bool:
     channel = await open_channel(connection)
     try:
-        await channel.exchange_declare(exchange, passive=True)
+        await channel.get_exchange(exchange)
     except ChannelNotFoundEntity:
         return False
     await channel.close()
@@ -146,17 +140,18 @@ async def _has_exchange(connection: AbstractConnection, exchange: str) -> bool:
 async def _inspect_queue(connection: AbstractConnection, name: str) -> QueueDiagnostics | None:
     channel = await open_channel(connection)
     try:
-        found = await channel.queue_declare(name, passive=True)
+        queue = await channel.get_queue(name)
     except ChannelNotFoundEntity:
         return None
     await channel.close()
+    found = queue.declaration_result
     return QueueDiagnostics(name, found.message_count or 0, found.consumer_count or 0)
 
 
 async def _can_create_queue(connection: AbstractConnection, pool: str) -> bool:
     channel = await open_channel(connection)
     try:
-        await channel.queue_declare(qualify_name(pool, f"inbox.doctor-{new_token(SystemRandom())}"), exclusive=True)
+        await channel.declare_queue(qualify_name(pool, f"inbox.doctor-{new_token(SystemRandom())}"), exclusive=True)
     except ChannelAccessRefused:
         return False
     return True
@@ -172,33 +167,35 @@ async def _try_round_trip(connection: AbstractConnection, pool: str | None) -> t
         return None, describe_error(error)
 
 
-async def _measure_confirmation(connection: AbstractConnection, exchange: str) -> float | None:
+async def _measure_confirmation(connection: AbstractConnection, exchange_name: str) -> float | None:
     """Publish a message that no queue receives, and return the seconds until the broker confirms it."""
     channel = await open_channel(connection, confirms=True)
+    exchange = await channel.get_exchange(exchange_name, ensure=False)
     started_s = time.monotonic()
     try:
         async with asyncio.timeout(_ROUND_TRIP_TIMEOUT_S):
-            await channel.basic_publish(b"{}", exchange=exchange, routing_key="doctor")
+            await exchange.publish(aio_pika.Message(b"{}"), "doctor", mandatory=False)
     except TimeoutError:
         return None
     return time.monotonic() - started_s
 
 
-async def _measure_round_trip(connection: AbstractConnection, queue: str) -> float | None:
+async def _measure_round_trip(connection: AbstractConnection, name: str) -> float | None:
     """Send a message through the control exchange to a temporary queue, and return the time it took in seconds."""
     channel = await open_channel(connection, confirms=True)
-    await channel.queue_declare(queue, exclusive=True, auto_delete=True)
-    await channel.queue_bind(queue, CONTROL_EXCHANGE, queue)
+    exchange = await channel.get_exchange(CONTROL_EXCHANGE, ensure=False)
+    queue = await channel.declare_queue(name, exclusive=True, auto_delete=True)
+    await queue.bind(exchange, name)
     started_s = time.monotonic()
     try:
         async with asyncio.timeout(_ROUND_TRIP_TIMEOUT_S):
             # Once the publish is confirmed, the message is in the queue.
-            await channel.basic_publish(b"{}", exchange=CONTROL_EXCHANGE, routing_key=queue, mandatory=True)
-            received = await channel.basic_get(queue, no_ack=True)
+            await exchange.publish(aio_pika.Message(b"{}"), name)
+            received = await queue.get(no_ack=True, fail=False)
     except TimeoutError:
         return None
     await channel.close()
-    return None if received.delivery_tag is None else time.monotonic() - started_s
+    return None if received is None else time.monotonic() - started_s
 
 
 def _to_text(value: object) -> str:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from aiormq.exceptions import (
+from aio_pika.exceptions import (
     AMQPError,
     ChannelInvalidStateError,
     InvalidFrameError,
@@ -45,7 +45,17 @@ def translate_errors(operation: str) -> Iterator[None]:
         # The library closes the channel of a cancelled call. An error from that would replace the cancellation.
         raise_if_cancelled(cancel_count)
         raise BrokerUnavailableError(f"{operation}: {describe_error(error)}") from error
+    except Exception as error:
+        if not is_interrupted_call(error):
+            raise
+        raise_if_cancelled(cancel_count)
+        raise BrokerUnavailableError(f"{operation}: the connection was closed") from error
     raise_if_cancelled(cancel_count)  # The library can also ignore a cancellation while it cleans up.
+
+
+def is_interrupted_call(error: Exception) -> bool:
+    """Return whether an error is the bare `Exception` with which the library ends calls when its connection closes."""
+    return type(error) is Exception
 
 
 def describe_error(error: BaseException) -> str:
@@ -74,9 +84,3 @@ def _get_error_text(error: BaseException) -> str:
         return os.strerror(cause.errno)  # asyncio uses the same message for every errno.
     parts = [str(part) for part in error.args if part not in (None, "") and not isinstance(part, int)]
     return " ".join(parts) or type(error).__name__
-
-
-def describe_channel_closure(closing: asyncio.Future[None]) -> str:
-    """Return why the channel for publishing was closed, given its completed `closing` future."""
-    error = None if closing.cancelled() else closing.exception()
-    return describe_error(error) if error else "the channel for publishing was closed"

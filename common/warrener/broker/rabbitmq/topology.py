@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 
-from aio_pika.abc import AbstractConnection
-from aiormq.abc import ArgumentsType, TaskWrapper
-from aiormq.channel import Channel
-from aiormq.exceptions import (
-    ChannelAccessRefused,
-    ChannelInvalidStateError,
-    ChannelLockedResource,
-    ChannelNotFoundEntity,
-    ChannelPreconditionFailed,
-)
+from aio_pika.abc import AbstractChannel, AbstractQueue
+from aio_pika.exceptions import ChannelNotFoundEntity, ChannelPreconditionFailed
+from aiormq.exceptions import ChannelAccessRefused, ChannelLockedResource
+from pamqp.common import FieldTable
 
 from warrener.broker.base import QueueDeclaration
+from warrener.broker.rabbitmq.channels import ChannelPool
 from warrener.broker.rabbitmq.errors import describe_error
 from warrener.broker.topology import DEAD_LETTER_EXCHANGE, EXCHANGES, get_upstream_exchange
 from warrener.core.errors import BrokerUnavailableError
 
-_CLOSE_TIMEOUT_S = 2.0
 _MAX_PRIORITY = 10
 _DELIVERY_LIMIT = 100
 """How many times a message may be requeued before a quorum queue dead-letters it.
@@ -39,99 +31,54 @@ _NO_LIMIT = 1_000_000_000
 """A delivery limit that is never reached. RabbitMQ accepts -1 for "unlimited" only from version 4.0."""
 
 
-async def open_channel(connection: AbstractConnection, *, confirms: bool = False) -> Channel:
-    """Open a plain aiormq channel, whose calls cost half as much as those of an aio-pika channel.
-
-    The channel's buffer of incoming frames has no limit of its own. The prefetch count and the publishers bound its
-    size.
-    """
-    transport = connection.transport
-    if transport is None:
-        raise ChannelInvalidStateError("the connection was closed")
-    try:
-        channel = await transport.connection.channel(
-            publisher_confirms=confirms, on_return_raises=confirms, frame_buffer_size=0
-        )
-    except RuntimeError as error:  # aiormq raises this if the connection has just been closed.
-        raise ChannelInvalidStateError("the connection was closed") from error
-    assert isinstance(channel, Channel)
-    return channel
-
-
-async def close_channel(channel: Channel) -> None:
-    """Close a channel. If the broker is slow, or the caller is cancelled, closing continues in the background.
-
-    If closing were interrupted, aiormq would send a second `channel.close`. The broker would then close the whole
-    connection, with the subscriptions of all worker pools. aiormq still interrupts it after one heartbeat interval.
-    """
-    if not channel.is_closed:
-        closing = channel.connection.create_task(channel.close())  # The connection cancels its tasks when it closes.
-        await asyncio.wait([closing.task if isinstance(closing, TaskWrapper) else closing], timeout=_CLOSE_TIMEOUT_S)
-
-
-@asynccontextmanager
-async def open_temporary_channel(connection: AbstractConnection) -> AsyncIterator[Channel]:
-    """Open a channel for a few operations, and always close it afterwards."""
-    channel = await open_channel(connection)
-    try:
-        yield channel
-    finally:
-        await close_channel(channel)
-
-
-async def declare_exchanges(connection: AbstractConnection) -> None:
+async def declare_exchanges(channels: ChannelPool) -> None:
     """Declare the exchanges in `warrener.broker.topology`."""
     try:
-        await _declare_exchanges(connection, passive=False)
+        await _declare_exchanges(channels, passive=False)
     except ChannelAccessRefused:
-        await _declare_exchanges(connection, passive=True)  # This user may only use existing exchanges.
+        await _declare_exchanges(channels, passive=True)  # This user may only use existing exchanges.
 
 
-async def _declare_exchanges(connection: AbstractConnection, *, passive: bool) -> None:
-    async with open_temporary_channel(connection) as channel:
+async def _declare_exchanges(channels: ChannelPool, *, passive: bool) -> None:
+    async with channels.borrow() as channel:
         for name, kind in EXCHANGES.items():
-            await channel.exchange_declare(name, exchange_type=kind, durable=True, passive=passive)
+            await channel.declare_exchange(name, kind, durable=True, passive=passive)
 
 
-async def check_upstream_exchange(connection: AbstractConnection, pool: str) -> None:
+def is_missing_exchange_error(error: BaseException) -> bool:
+    """Return whether the broker has closed a channel because an exchange does not exist."""
+    return isinstance(error, ChannelNotFoundEntity) and "no exchange" in describe_error(error)
+
+
+async def check_upstream_exchange(channels: ChannelPool, pool: str) -> None:
     """Raise `ChannelNotFoundEntity` unless a scheduler has declared the pool's upstream exchange."""
-    async with open_temporary_channel(connection) as channel:
-        await channel.exchange_declare(get_upstream_exchange(pool), passive=True)
+    async with channels.borrow() as channel:
+        await channel.get_exchange(get_upstream_exchange(pool))
 
 
-async def _declare_upstream_exchanges(channel: Channel, queues: Iterable[QueueDeclaration]) -> None:
+async def _declare_upstream_exchanges(channel: AbstractChannel, queues: Iterable[QueueDeclaration]) -> None:
     """Declare the pools' exchanges to which these durable queues are bound. Only schedulers declare such queues."""
     exchanges = {exchange for queue in queues if not queue.exclusive for exchange, _ in queue.bindings}
     for exchange in sorted(exchanges - EXCHANGES.keys()):
-        await channel.exchange_declare(exchange, exchange_type="direct", durable=True)
+        await channel.declare_exchange(exchange, "direct", durable=True)
 
 
-async def rebind_queues(connection: AbstractConnection, queues: Sequence[QueueDeclaration]) -> None:
-    """Declare the bindings of existing queues again.
-
-    This function does not wait for a response to each binding, because many services call it every few seconds.
-
-    Raises:
-        ChannelNotFoundEntity: If a queue or an exchange is missing.
-    """
-    async with open_temporary_channel(connection) as channel:
-        await _declare_upstream_exchanges(channel, queues)
-        for queue in queues:
-            for exchange, key in queue.bindings:
-                await channel.queue_bind(queue.name, exchange, key, nowait=True)
-        await channel.basic_qos(prefetch_count=1)  # The response arrives after any error from the bindings.
+async def bind_queue(queue: AbstractQueue, declaration: QueueDeclaration) -> None:
+    """Declare the bindings of a queue. Raise `ChannelNotFoundEntity` if the queue or an exchange is missing."""
+    for exchange, key in declaration.bindings:
+        await queue.bind(exchange, key)
 
 
-async def find_missing_queues(connection: AbstractConnection, queues: Iterable[QueueDeclaration]) -> list[str]:
+async def find_missing_queues(channels: ChannelPool, queues: Iterable[QueueDeclaration]) -> list[str]:
     """Return the names of the durable queues that do not exist."""
     missing: list[str] = []
     remaining = deque(queue.name for queue in queues if not queue.exclusive)
     while remaining:
         # The broker closes the channel at each missing queue, so a new channel is needed for the remaining ones.
-        async with open_temporary_channel(connection) as channel:
+        async with channels.borrow() as channel:
             try:
                 while remaining:
-                    await channel.queue_declare(remaining[0], passive=True)
+                    await channel.get_queue(remaining[0])
                     remaining.popleft()
             except ChannelNotFoundEntity as error:
                 name = remaining.popleft()
@@ -141,7 +88,7 @@ async def find_missing_queues(connection: AbstractConnection, queues: Iterable[Q
 
 
 async def declare_queues(
-    channel: Channel,
+    channel: AbstractChannel,
     queues: Iterable[QueueDeclaration],
     *,
     quorum: bool = False,
@@ -157,7 +104,7 @@ async def declare_queues(
     await _declare_upstream_exchanges(channel, queues)
     for queue in queues:
         try:
-            await channel.queue_declare(
+            declared = await channel.declare_queue(
                 queue.name,
                 durable=not queue.exclusive,
                 exclusive=queue.exclusive,
@@ -173,13 +120,12 @@ async def declare_queues(
                 f"the queue {queue.name} belongs to another connection; "
                 "close that one first (the broker may take half a minute to detect a dead connection)"
             ) from error
-        for exchange, key in queue.bindings:
-            await channel.queue_bind(queue.name, exchange, key)
+        await bind_queue(declared, queue)
         on_progress()
 
 
-def _build_queue_arguments(queue: QueueDeclaration, *, quorum: bool) -> ArgumentsType:
-    arguments: ArgumentsType = _build_quorum_arguments(queue) if quorum else {"x-max-priority": _MAX_PRIORITY}
+def _build_queue_arguments(queue: QueueDeclaration, *, quorum: bool) -> FieldTable:
+    arguments: FieldTable = _build_quorum_arguments(queue) if quorum else {"x-max-priority": _MAX_PRIORITY}
     if queue.expires is not None:
         arguments["x-expires"] = queue.expires // timedelta(milliseconds=1)
     if queue.max_length is not None:
@@ -191,12 +137,12 @@ def _build_queue_arguments(queue: QueueDeclaration, *, quorum: bool) -> Argument
     return arguments
 
 
-def _build_quorum_arguments(queue: QueueDeclaration) -> ArgumentsType:
+def _build_quorum_arguments(queue: QueueDeclaration) -> FieldTable:
     """Return the declaration arguments for a quorum queue.
 
     Quorum queues support priorities from RabbitMQ 4.0, with only two levels: 5 and above, and 4 and below.
     """
-    arguments: ArgumentsType = {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"}
+    arguments: FieldTable = {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"}
     if any(exchange == DEAD_LETTER_EXCHANGE for exchange, _ in queue.bindings):
         return {**arguments, "x-delivery-limit": _NO_LIMIT}  # A dead letter cannot be dead-lettered again.
     if queue.untrusted:

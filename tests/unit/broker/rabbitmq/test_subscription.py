@@ -7,11 +7,10 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
 
 import pytest
-from aiormq.exceptions import ChannelInvalidStateError
+from aio_pika.exceptions import ChannelInvalidStateError
 
 from tests.support.waiting import wait_until
 from warrener.broker.base import BrokerDelivery
-from warrener.broker.rabbitmq.frame_codec import IncomingAmqpMessage, MessageProperties
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
 from warrener.broker.topology import get_dispatch_queue
 
@@ -27,21 +26,19 @@ class NeverUp:
         await asyncio.Event().wait()
 
 
-class Channel:
-    """A channel whose connection was just lost. Every method awaits `then()`."""
+class LostConnection:
+    """Stands for a channel, a queue or a message whose connection was just lost. Every call awaits `then()`."""
+
+    name = consumer_tag = exchange = routing_key = type = message_id = reply_to = correlation_id = user_id = ""
+    body = b""
+    priority = redelivered = 0
 
     def __init__(self, then: Callable[[], Any]) -> None:
         async def act(*_args: Any, **_options: Any) -> None:
             await then()
 
-        self.basic_ack = self.basic_nack = self.basic_cancel = self.rpc = act
-        self.consumers: dict[str, object] = {}
-
-
-def delivered(number: int) -> IncomingAmqpMessage:
-    return IncomingAmqpMessage(
-        number, False, ("dispatches.job", "orders", "job"), MessageProperties("", "", 0, None, None, {}), b""
-    )
+        self.ack = self.nack = self.cancel = self.get_queue = act
+        self.headers: dict[str, str] = {}
 
 
 async def block_forever() -> None:
@@ -70,10 +67,10 @@ async def subscription() -> AsyncIterator[AmqpSubscription]:
 
 
 def attach_channel(subscription: AmqpSubscription, then: Callable[[], Any]) -> None:
-    channel = Channel(then)
-    subscription._channel = cast("Any", channel)
-    subscription._consuming = {"dispatches.job"}
-    subscription._arrived.extend(delivered(number) for number in (1, 2, 3))
+    lost: list[Any] = [LostConnection(then) for _ in range(5)]
+    subscription._channel = lost[0]
+    subscription._consuming = [lost[1]]
+    subscription._arrived.extend(lost[2:])
 
 
 @pytest.mark.parametrize("then", [block_forever, cancelled, raise_channel_closed])
@@ -82,7 +79,7 @@ async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subsc
     attach_channel(subscription, then)
     deliveries: list[BrokerDelivery] = list(await subscription.receive(2))
     if action == "resume":
-        subscription._consuming = set()
+        subscription._consuming = []
     calls = {"pause": subscription.pause, "resume": subscription.resume}
     async with asyncio.timeout(5):
         await (calls[action]() if action in calls else getattr(subscription, action)(deliveries))
