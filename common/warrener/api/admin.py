@@ -13,16 +13,14 @@ from warrener.core.json_utils import Json
 from warrener.core.pools import (
     DEFAULT_POOL,
 )
-from warrener.messages.heartbeats import HostAttributes
+from warrener.messages.heartbeats import GossipAttributes, HostAttributes
 
 
 class WorkerGossipTagView(ResponseModel):
-    """The status that a worker publishes in its gossip tag."""
+    """The capabilities that a worker advertises through Serf. Placement uses those in its heartbeats."""
 
-    state: LongString
-    free: Int64
+    kind: LongString
     slots: Int64
-    load: CpuLoad | None = None
 
 
 class SuspensionView(ResponseModel):
@@ -63,6 +61,8 @@ class WorkerView(ResponseModel):
     slots: Int64
     free: Int64
     load: CpuLoad = 0.0
+    """The load per core of the worker's host."""
+    load_source: Literal["heartbeat", "serf"] = "heartbeat"
     state: Literal["up", "draining", "drained", "quarantined", "disconnected", "silent", "gone"] = "up"
     attempts: Int64 = 0
     last_heartbeat_at: UtcDatetime
@@ -71,8 +71,10 @@ class WorkerView(ResponseModel):
     gossip_since: UtcDatetime | None = None
     """The time at which this status began, as far as the gateway knows."""
     tag: WorkerGossipTagView | None = None
-    """The status from the worker's gossip tag, which is usually a few seconds old."""
     attributes: HostAttributes | None = None
+    """The attributes from the worker's heartbeats."""
+    gossip_attributes: GossipAttributes | None = None
+    """The further labels and software from the Serf agent on the worker's host."""
     dedicated: ResponseList[LongString] = Field(
         default=[], description="The classes, owners or projects to whose tasks the worker is restricted."
     )

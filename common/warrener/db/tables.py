@@ -320,7 +320,7 @@ schedulers = _build_table("schedulers", SchedulerHeartbeatRow, ["name"], int_typ
 
 pools = _build_table("pools", PoolRow, ["name"])  # `projects` is separated by spaces.
 
-workers = _build_table("workers", WorkerRow, ["name"], disk_free_mib=BigInteger)
+workers = _build_table("workers", WorkerRow, ["name"], disk_free_mib=BigInteger, gossip_load=Double)
 
 workflows = _build_table(
     "workflows",

@@ -1,7 +1,7 @@
 """The cluster membership interface, which reports the members that appear to be alive.
 
-Membership is only a hint that speeds up failure detection; the database is the source of truth. Every implementation
-guarantees the following:
+Membership speeds up failure detection, and its tags add attributes to workers. The database is the source of truth.
+Every implementation guarantees the following:
 
 * `list_members` immediately returns the last known state.
 * `watch_changes` yields each batch of changes. It also yields a full snapshot at least every ten seconds and after

@@ -172,7 +172,7 @@ class GossipMemberInfo(MessageModel):
     name: ShortString
     status: Literal["alive", "leaving", "left", "failed"]
     address: ShortString = ""
-    tags: Annotated[dict[Tag, Tag], AfterValidator(_validate_tag_size)] = Field(default_factory=dict, max_length=100)
+    tags: Annotated[dict[Tag, Tag], AfterValidator(_validate_tag_size)] = Field(default_factory=dict, max_length=256)
 
 
 class MembershipUpdate(MessageBody):

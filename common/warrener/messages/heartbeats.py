@@ -135,6 +135,28 @@ class HostAttributes(MessageModel):
         return base64.b32encode(hashlib.blake2b(text, digest_size=5).digest()).decode().lower()
 
 
+_TagText = Annotated[str, StringConstraints(max_length=512)]
+
+
+class GossipAttributes(MessageModel):
+    """The attributes of a worker's host that an administrator has set as tags of its Serf agent."""
+
+    labels: dict[_TagText, _TagText] = Field(default_factory=dict, max_length=256)
+    software: list[_TagText] = Field(default_factory=list, max_length=256)
+
+
+def merge_labels(own: HostAttributes | None, gossip: GossipAttributes | None) -> dict[str, str]:
+    """Return the labels from a worker's heartbeats and from Serf. Serf cannot change a label that the worker has."""
+    gossip_labels = {} if gossip is None else gossip.labels
+    own_labels = {} if own is None else own.labels
+    return gossip_labels | own_labels
+
+
+def merge_software(own: HostAttributes | None, gossip: GossipAttributes | None) -> list[str]:
+    """Return the sorted names of the software that a worker has found, and of the software that Serf declares."""
+    return sorted({name for source in (own, gossip) if source is not None for name in source.software})
+
+
 def get_worker_resources(attributes: HostAttributes | None, *, is_remote: bool) -> ResourceVector:
     """Return the cores, memory and GPUs that a worker offers. They are unlimited if unknown or if jobs run remotely."""
     if is_remote or attributes is None or not attributes.cores:

@@ -63,7 +63,6 @@ class WorkerService:
         self.identity = identity
         self.ready = asyncio.Event()
         """Set once the worker is consuming dispatches."""
-        self._load = dependencies.load
         self._config = config
         self.slots = SlotPool(identity.slots, config.max_slots, dependencies.resource_pool)
         self._log_sender = LogSender(instance)
@@ -111,11 +110,7 @@ class WorkerService:
 
     def get_tag(self) -> WorkerGossipTag:
         """Return the worker's current gossip tag."""
-        identity, heartbeats = self.identity, self.heartbeats
-        return WorkerGossipTag(
-            identity.kind, heartbeats.state, identity.instance_id, max(0, self.slots.available), self.slots.count,
-            site=identity.site.name, load=self._load(), digest=heartbeats.digest,
-        )  # fmt: skip
+        return WorkerGossipTag(self.identity.kind, self.slots.count, self.identity.site.name)
 
     async def collect_metrics(self) -> Iterable[Sample]:
         """Return the worker's Prometheus samples."""

@@ -150,7 +150,9 @@ def _start_background_tasks(service: WorkerService, membership: ClusterMembershi
     """Start a worker's background tasks, which publish its gossip tag and clean and scan its site."""
     identity = service.identity
     coroutines: list[Coroutine[Any, Any, None]] = [
-        GossipTagPublisher(membership, identity.name, service.get_tag, service.heartbeats.set_member).run()
+        GossipTagPublisher(
+            membership, identity.name, service.get_tag, get_host_load, service.heartbeats.set_member
+        ).run()
     ]
     if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
         from warrener.maintenance.collector import evict_cached_contents

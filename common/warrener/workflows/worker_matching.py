@@ -17,6 +17,7 @@ from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerRow
+from warrener.messages.heartbeats import merge_labels, merge_software
 from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, explain_mismatch
 from warrener.scheduling.placement.resources import MIB, ResourceVector, get_required_resources
 from warrener.scheduling.task_policy import TaskPolicy
@@ -46,13 +47,14 @@ class WorkerMatchingBudget:
 
 def get_worker_attributes(worker: WorkerRow) -> dict[str, AttributeValue]:
     """Return a worker's attributes by name. Host attributes are omitted if the worker's jobs run elsewhere."""
-    found: dict[str, AttributeValue] = {}
+    labels = merge_labels(worker.attributes, worker.gossip_attributes)
+    found: dict[str, AttributeValue] = {name: _BOOLEAN_LABELS.get(value, value) for name, value in labels.items()}
     if (attributes := worker.attributes) is not None:
-        found = {name: _BOOLEAN_LABELS.get(value, value) for name, value in attributes.labels.items()}
         system, _, arch = attributes.platform.partition(" ")
         built_in: dict[str, AttributeValue] = {"warrener": attributes.warrener, "build": attributes.build}
         if not worker.detached_jobs:
-            found |= {"gpu.count": attributes.gpus, "software": tuple(attributes.software)}
+            software = merge_software(attributes, worker.gossip_attributes)
+            found |= {"gpu.count": attributes.gpus, "software": tuple(software)}
             built_in |= {
                 "os": system.lower(),
                 "arch": arch,

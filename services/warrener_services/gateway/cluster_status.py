@@ -75,13 +75,13 @@ class GossipMemberRegistry:
         ]
 
     def add_gossip_status(self, worker: WorkerView) -> WorkerView:
-        """Return a worker's view with Serf's information added: its host's status, and the load that it advertises."""
+        """Return a worker's view with Serf's information added: its host's status, and the worker's own tag."""
         member = self._members.get(worker.member or "")
         if member is None:
             return worker
         update: dict[str, object] = {"gossip": member.info.status, "gossip_since": member.since}
         tag = tags.parse_worker_tag(member.info.tags.get(tags.get_worker_tag_key(worker.name), ""))
-        if tag is not None and tag.instance_id == worker.instance_id:
+        if tag is not None:
             update["tag"] = WorkerGossipTagView.from_row(tag)
         return worker.model_copy(update=update)
 

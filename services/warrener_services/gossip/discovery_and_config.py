@@ -22,8 +22,9 @@ from warrener.db.rows.configuration import get_setting_values
 from warrener.db.store import open_store
 from warrener.membership.base import ClusterMembership
 from warrener.membership.discovery import DISCOVERY_QUERY, InstallationAddresses
-from warrener.membership.serf.live_config import CONFIG_EVENT_NAME, CONFIG_VERSION_TAG, POLL_INTERVAL_S, ConfigBroadcast
+from warrener.membership.serf.live_config import CONFIG_EVENT_NAME, POLL_INTERVAL_S, ConfigBroadcast
 from warrener.membership.serf.membership import SerfMembership
+from warrener.membership.tags import CONFIG_VERSION_TAG
 from warrener.messages.signing import DispatchSigner, encode_signed, read_signer
 from warrener.runtime.db_startup import migrate_when_available
 from warrener_services.gossip.membership_publisher import MembershipPublisher

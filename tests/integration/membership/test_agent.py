@@ -127,6 +127,22 @@ async def test_dead_agent_is_restarted_with_same_member_name(tmp_path):
         assert await membership.get_local_name() == name
 
 
+async def test_labels_from_serf_command_survive_restart_and_oversized_tag(tmp_path):
+    def set_tag(tag: str) -> int:
+        script = f". {tmp_path}/agent/env && serf tags -set {tag}"
+        return subprocess.run(["sh", "-c", script], capture_output=True, check=False).returncode
+
+    async with run_agent(make_config(tmp_path / "agent"), timeouts=QUICK):
+        assert await asyncio.to_thread(set_tag, "cuda=12.4") == 0
+        assert await asyncio.to_thread(set_tag, "load=9") == 0
+        assert await asyncio.to_thread(set_tag, "large=" + "x" * 600) == 1
+    async with (
+        run_agent(make_config(tmp_path / "agent"), timeouts=QUICK) as agent,
+        connect_membership(agent.url) as membership,
+    ):
+        assert await membership.get_local_tags() == {"cuda": "12.4"}
+
+
 async def test_unresponsive_agent_is_restarted(tmp_path):
     async with (
         run_agent(make_config(tmp_path / "agent"), timeouts=QUICK) as agent,

@@ -22,11 +22,11 @@ from warrener.membership.factory import open_membership
 from warrener.membership.serf.agent import run_configured_agent
 from warrener.membership.serf.live_config import (
     CONFIG_EVENT_NAME,
-    CONFIG_VERSION_TAG,
     ConfigBroadcast,
     ConfigSubscriber,
 )
 from warrener.membership.serf.membership import SerfMembership
+from warrener.membership.tags import CONFIG_VERSION_TAG
 from warrener.messages.signing import create_keys, encode_signed, read_signer, read_verifier
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener_services.gossip.discovery_and_config import LiveConfigReader, broadcast_config

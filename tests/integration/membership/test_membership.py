@@ -127,16 +127,18 @@ async def test_joins_failures_tags_and_leaves_reach_scheduler_in_time(
         listener.record_heartbeat("doe")
 
         beside = open_membership(agents[1].rpc_url)
-        tag = [WorkerGossipTag(TaskKind.JOB, "up", "b1", 4, 4, site="local", load=0.0)]
-        tag_publisher = asyncio.create_task(GossipTagPublisher(beside, WorkerName("job-a"), lambda: tag[0]).run())
+        tag = [WorkerGossipTag(TaskKind.JOB, 4, "local")]
+        tag_publisher = asyncio.create_task(
+            GossipTagPublisher(beside, WorkerName("job-a"), lambda: tag[0], float).run()
+        )
 
-        def free() -> int | None:
+        def slots() -> int | None:
             worker = listener.members.add_gossip_status(listener.worker)
-            return None if worker.tag is None else worker.tag.free
+            return None if worker.tag is None else worker.tag.slots
 
-        await listener.until(lambda: free() == 4, within_s=UPDATE_TIMEOUT_S)
-        tag[0] = WorkerGossipTag(TaskKind.JOB, "up", "b1", 1, 4, site="local", load=0.9)
-        took["tag"] = await listener.until(lambda: free() == 1, within_s=UPDATE_TIMEOUT_S + 5)
+        await listener.until(lambda: slots() == 4, within_s=UPDATE_TIMEOUT_S)
+        tag[0] = WorkerGossipTag(TaskKind.JOB, 1, "local")
+        took["tag"] = await listener.until(lambda: slots() == 1, within_s=UPDATE_TIMEOUT_S + 10)
         tag_publisher.cancel()
         await asyncio.wait([tag_publisher])
         await beside.close()

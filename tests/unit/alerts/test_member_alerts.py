@@ -46,7 +46,7 @@ def test_member_failure_raises_alert_and_recovery_resolves_it() -> None:
 
 
 def test_site_is_taken_from_worker_tags_if_agent_has_no_site_tag() -> None:
-    member_tags = {"w:job-a": format_worker_tag(WorkerGossipTag(TaskKind.JOB, "up", "b1", 3, 4, site="lab"))}
+    member_tags = {"w:job-a": format_worker_tag(WorkerGossipTag(TaskKind.JOB, 4, "lab"))}
     (alert,) = MembershipAlertTracker().handle_changes(
         [MembershipEvent(MembershipEventType.FAILED, GossipMember("a", MemberStatus.FAILED, tags=member_tags))], NOW
     )

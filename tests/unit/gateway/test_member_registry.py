@@ -31,8 +31,8 @@ def seen(status: Any = "alive", **member_tags: str) -> GossipMemberInfo:
     return GossipMemberInfo(name="hare-1", status=status, address="10.0.0.1:7946", tags=member_tags)
 
 
-def tag_of(instance_id: str = "b1") -> str:
-    return tags.format_worker_tag(tags.WorkerGossipTag(TaskKind.JOB, "up", instance_id, 2, 4, site="local", load=0.7))
+def tag_of() -> str:
+    return tags.format_worker_tag(tags.WorkerGossipTag(TaskKind.JOB, 4, "local"))
 
 
 def test_worker_shows_member_status_and_time_of_last_change() -> None:
@@ -41,18 +41,12 @@ def test_worker_shows_member_status_and_time_of_last_change() -> None:
     alive = members.add_gossip_status(WORKER)
     assert (alive.gossip, alive.gossip_since) == ("alive", NOW)
     assert alive.tag is not None
-    assert (alive.tag.free, alive.tag.load) == (2, 0.7)
+    assert (alive.tag.kind, alive.tag.slots) == ("job", 4)
     later = NOW + timedelta(seconds=7)
     members.record_update(MembershipUpdate(members=[seen("failed")]), later)
     members.record_update(MembershipUpdate(members=[seen("failed")], is_snapshot=True), later + timedelta(seconds=9))
     failed = members.add_gossip_status(WORKER)
     assert (failed.gossip, failed.gossip_since, failed.state) == ("failed", later, "up")
-
-
-def test_tag_of_previous_worker_instance_is_ignored() -> None:
-    members = GossipMemberRegistry()
-    members.record_update(MembershipUpdate(members=[seen(**{"w:job-a": tag_of(instance_id="b0")})]), NOW)
-    assert members.add_gossip_status(WORKER).tag is None
 
 
 def test_failed_member_is_listed_with_its_workers_for_one_day() -> None:

@@ -19,7 +19,7 @@ from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.pools import PoolQueries
 from warrener.db.rows.workers import MAX_CACHED_WORKERS, WORKER_RETENTION, WorkerCrashRow, WorkerRow
 from warrener.db.tables import IS_IN_FLIGHT, quarantines, tasks, worker_crashes, workers
-from warrener.messages.heartbeats import HostAttributes
+from warrener.messages.heartbeats import GossipAttributes, HostAttributes
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 log = structlog.get_logger(__name__)
@@ -107,12 +107,16 @@ def _is_recent(now: datetime) -> ColumnElement[bool]:
 def _encode(row: WorkerRow) -> dict[str, Any]:
     values = row._asdict()
     values["attributes"] = None if row.attributes is None else row.attributes.model_dump_json()
+    if row.gossip_attributes is not None:
+        values["gossip_attributes"] = row.gossip_attributes.model_dump_json()
     return values | {name: json.dumps(values[name]) for name in _JSON_COLUMNS}
 
 
 def _decode(row: Row[Any]) -> WorkerRow:
     values = row._asdict()
     values["attributes"] = None if row.attributes is None else _parse_attributes(row.attributes)
+    if row.gossip_attributes is not None:
+        values["gossip_attributes"] = GossipAttributes.model_validate_json(row.gossip_attributes)
     return _ROW_ADAPTER.validate_python(values | {name: json.loads(values[name]) for name in _JSON_COLUMNS})
 
 

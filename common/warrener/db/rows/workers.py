@@ -18,7 +18,7 @@ from warrener.core.pools import get_worker_pool, qualify_name
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue, get_kind_queues
-from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
+from warrener.messages.heartbeats import HEARTBEAT_TTL, GossipAttributes, Heartbeat, HostAttributes
 
 WORKER_TABLE_SHARD = 0
 """The shard whose leader writes the table."""
@@ -37,7 +37,7 @@ def get_qualified_host(heartbeat: Heartbeat) -> str:
 class WorkerRow(NamedTuple):
     """A worker as of its latest heartbeat. Fields that are not described here are copied from `Heartbeat`.
 
-    Lists, mappings and `attributes` are stored as JSON.
+    Lists, mappings and attributes are stored as JSON.
 
     Attributes:
         host: The name of the host, which is `HOST@POOL` in a named pool.
@@ -45,6 +45,8 @@ class WorkerRow(NamedTuple):
         attributes: The host attributes, or None if the worker has not sent them yet.
         speed: The measured speed of the worker's host, where 1 is the average.
         last_heartbeat_at: When the scheduler received the heartbeat, on the database's clock.
+        gossip_attributes: What Serf says about the host of `member`, or None if Serf has not reported that member.
+        gossip_load: The load per core according to Serf, or None if Serf has no recent figure.
     """
 
     name: WorkerName
@@ -71,6 +73,8 @@ class WorkerRow(NamedTuple):
     cached: Mapping[str, int]
     last_heartbeat_at: datetime
     site_dir_id: str = ""
+    gossip_attributes: GossipAttributes | None = None
+    gossip_load: CpuLoad | None = None
 
     @classmethod
     def from_heartbeat(
@@ -108,6 +112,11 @@ class WorkerRow(NamedTuple):
     def pool(self) -> str:
         """The worker's pool."""
         return get_worker_pool(self.name)
+
+    @property
+    def host_load(self) -> float:
+        """The load per core that placement uses: that from Serf if there is one, and otherwise the heartbeat's."""
+        return self.load if self.gossip_load is None else self.gossip_load
 
     @property
     def task_queues(self) -> tuple[TaskQueue, ...]:

@@ -317,10 +317,16 @@ class SerfAgentSupervisor:
         self.name = directory.get_member_name(self.config.host, self._rng)
         port, auth = find_free_port(), new_token(self._rng)
         self._rpc = port, auth
-        directory.write_configuration(
-            render_config_file(self.config, self.name, rpc_port=port, rpc_auth=auth, snapshot=directory.snapshot_path),
-            f"serf://{auth}@{LOOPBACK}:{port}",
+        directory.write_tags(self.config.tags)
+        configuration = render_config_file(
+            self.config,
+            self.name,
+            rpc_port=port,
+            rpc_auth=auth,
+            snapshot=directory.snapshot_path,
+            tags_file=directory.tags_path,
         )
+        directory.write_configuration(configuration, f"{LOOPBACK}:{port}", auth)
         child = await asyncio.create_subprocess_exec(
             *_build_pdeathsig_prefix(), self._binary, "agent", f"-config-file={directory.config_path}",
             stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,

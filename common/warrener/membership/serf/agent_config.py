@@ -137,7 +137,7 @@ async def _resolve_address(variable: str, text: str) -> GossipAddress:
 
 
 def render_config_file(
-    config: SerfAgentConfig, name: str, *, rpc_port: int, rpc_auth: str, snapshot: Path
+    config: SerfAgentConfig, name: str, *, rpc_port: int, rpc_auth: str, snapshot: Path, tags_file: Path
 ) -> Mapping[str, Any]:
     """Return the contents of the agent's JSON configuration file."""
     return {
@@ -145,7 +145,7 @@ def render_config_file(
         "bind": str(config.bind),
         **({"advertise": str(config.advertise)} if config.advertise else {}),
         "profile": config.profile,
-        "tags": dict(config.tags),
+        "tags_file": str(tags_file),
         "encrypt_key": base64.b64encode(config.key).decode(),
         "rpc_addr": f"{LOOPBACK}:{rpc_port}",
         "rpc_auth": rpc_auth,

@@ -6,6 +6,8 @@ It contains these files:
     name         The member name. It is kept, so that a restarted agent is the same member.
     agent.json   Serf's configuration, including its keys. It is rewritten at every start.
     url          The running agent's `serf://key@127.0.0.1:port`, read for `WARRENER_GOSSIP=agent://<directory>`.
+    env          The same address and key as shell variables, with which the `serf` command reaches the agent.
+    tags.json    The member's tags, which Serf keeps up to date. An administrator's labels survive restarts here.
     snapshot     Serf's list of known members, which lets the agent rejoin without seeds.
     pid          The agent's process ID.
 """
@@ -23,15 +25,20 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import msgpack
 import psutil
+import structlog
 
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
 from warrener.fs.safe_io import close_on_fork, open_directory, read_regular_file, write_atomically
+from warrener.membership.tags import MAX_TAG_BYTES, is_set_by_warrener
 
 _NAME_SUFFIX_CHARS = 6
 _MAX_HOST_CHARS = 40
-_MAX_FILE_BYTES = 1 << 12
+_MAX_FILE_BYTES = 1 << 16
+
+log = structlog.get_logger("warrener.agent")
 
 
 class SerfAgentDirectory:
@@ -73,6 +80,30 @@ class SerfAgentDirectory:
     def snapshot_path(self) -> Path:
         return self.path / "snapshot"
 
+    @property
+    def tags_path(self) -> Path:
+        return self.path / "tags.json"
+
+    def write_tags(self, initial: Mapping[str, str]) -> None:
+        """Prepare the tags for a start of the agent: the given ones, and those that an administrator has set."""
+        tags = self._read_labels() | dict(initial)
+        # Serf stores tags before it checks their size, and then refuses to start with them.
+        while len(msgpack.packb(tags, use_bin_type=False)) >= MAX_TAG_BYTES:
+            largest = max(tags.keys() - initial.keys(), key=lambda name: len(name) + len(tags[name]))
+            log.warning("dropped a Serf tag that does not fit", tag=largest, limit_bytes=MAX_TAG_BYTES)
+            del tags[largest]
+        _write(self.tags_path, json.dumps(tags))
+
+    def _read_labels(self) -> dict[str, str]:
+        try:
+            stored = json.loads(_read(self.tags_path))
+        except FileNotFoundError:
+            return {}
+        except ValueError as error:  # Serf does not replace the file atomically.
+            log.warning("the Serf tags were lost; set them again", file=str(self.tags_path), reason=str(error))
+            return {}
+        return {name: value for name, value in stored.items() if not is_set_by_warrener(name)}
+
     def get_member_name(self, host: str, rng: Random) -> str:
         """Return the member name, which is the host name plus a random suffix stored in this directory."""
         file = self.path / "name"
@@ -91,9 +122,12 @@ class SerfAgentDirectory:
         """
         (self.path / "name").unlink(missing_ok=True)
 
-    def write_configuration(self, configuration: Mapping[str, Any], url: str) -> None:
+    def write_configuration(self, configuration: Mapping[str, Any], rpc_address: str, rpc_key: str) -> None:
+        """Write Serf's configuration, and the files that tell clients the agent's `host:port` and key."""
         _write(self.config_path, json.dumps(configuration, indent=2))
-        _write(self.path / "url", url, 0o640)  # Opening the directory to a group lets other users share the agent.
+        _write(self.path / "env", f"export SERF_RPC_ADDR={rpc_address} SERF_RPC_AUTH={rpc_key}")
+        # Opening the directory to a group lets other users share the agent.
+        _write(self.path / "url", f"serf://{rpc_key}@{rpc_address}", 0o640)
 
     def delete_url(self) -> None:
         """Delete the URL of an exited agent, because another process could reuse the port and receive the key."""

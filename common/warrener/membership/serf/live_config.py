@@ -22,12 +22,12 @@ from warrener.core.errors import (
     MembershipUnavailableError,
 )
 from warrener.membership.serf.membership import SerfMembership
+from warrener.membership.tags import CONFIG_VERSION_TAG
 from warrener.messages.base import MessageBody
 from warrener.messages.signing import DispatchVerifier, decode_signed
 
 CONFIG_EVENT_NAME = "warrener-config"
 """The name of both the Serf user event and the Serf query."""
-CONFIG_VERSION_TAG = "cfg"
 POLL_INTERVAL_S = 5.0
 """How often the configuration table and the member tags are polled."""
 

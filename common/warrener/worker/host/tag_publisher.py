@@ -1,105 +1,93 @@
-"""Publishes a worker's state as a tag of the gossip agent on its host.
+"""Publishes a worker's capabilities and its host's load as tags of the Serf agent on that host.
 
-`warrener.membership.tags` defines the format. Schedulers do not depend on tags, because heartbeats contain the same
-information and more.
+`warrener.membership.tags` defines the format.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 import structlog
 
 from warrener.core.errors import InvalidRequestError, MembershipUnavailableError
 from warrener.core.ids import WorkerName
 from warrener.membership.base import ClusterMembership
-from warrener.membership.tags import WorkerGossipTag, format_worker_tag, get_worker_tag_key
+from warrener.membership.tags import LOAD_TAG, MAX_TAG_BYTES, WorkerGossipTag, format_worker_tag, get_worker_tag_key
 
-PUBLISH_INTERVAL_S = 5.0
-"""The minimum interval between tag changes. Every change is gossiped to the whole pool."""
-
-_VERIFY_EVERY_ROUNDS = 6
-"""How often, in publishing rounds, the agent's tags are read back. A restarted agent has lost them."""
+PUBLISH_INTERVAL_S = 10.0
+"""The time between two updates. Every change is gossiped to the whole pool."""
 
 log = structlog.get_logger("warrener.worker")
 
 
 class GossipTagPublisher:
-    """Keeps one worker's tag up to date while the worker runs, and removes it at shutdown.
+    """Keeps one worker's tags up to date while the worker runs, and removes them at shutdown.
 
-    `on_member_name` is called with the local agent's member name each time that name is read.
+    Args:
+        membership: The agent on the worker's host.
+        worker: The name of the worker.
+        get_tag: Returns the worker's current capabilities.
+        get_load: Returns the host's load per core.
+        on_member_name: Called with the agent's member name each time that name is read.
     """
 
     def __init__(
         self,
         membership: ClusterMembership,
         worker: WorkerName,
-        tag: Callable[[], WorkerGossipTag],
+        get_tag: Callable[[], WorkerGossipTag],
+        get_load: Callable[[], float],
         on_member_name: Callable[[str | None], None] = lambda _: None,
     ) -> None:
-        self._membership, self._worker, self._tag, self._on_member_name = membership, worker, tag, on_member_name
+        self._membership = membership
+        self._worker = worker
+        self._get_tag = get_tag
+        self._get_load = get_load
+        self._on_member_name = on_member_name
         self._key = get_worker_tag_key(worker)
-        self._short = False
-        self._last_error_type: type[Exception] | None = None
+        self._last_warning = ""
 
     async def run(self) -> None:
-        published: str | None = None
-        rounds = 0
+        """Publish the tags until cancelled. Return immediately if gossip is disabled."""
         try:
-            while True:
-                if rounds % _VERIFY_EVERY_ROUNDS == 0:
-                    published = await self._read_published_tag()
-                rounds += 1
-                text = format_worker_tag(self._tag(), short=self._short)
-                if text != published:
-                    published = await self._publish_with_fallback()
+            while await self._update():  # noqa: ASYNC110 - the load has to be sampled
                 await asyncio.sleep(PUBLISH_INTERVAL_S)
         finally:
-            if published is not None:
-                await self._remove_tag()
+            with suppress(MembershipUnavailableError, InvalidRequestError):
+                await self._membership.set_tags({self._key: None})
 
-    async def _read_published_tag(self) -> str | None:
-        """Return the tag that the agent currently has for this worker."""
+    async def _update(self) -> bool:
+        """Publish the tags that have changed, and return whether gossip is enabled."""
         try:
-            self._on_member_name(await self._membership.get_local_name())
-            return (await self._membership.get_local_tags()).get(self._key)
+            member = await self._membership.get_local_name()
+            self._on_member_name(member)
+            if member is None:
+                return False
+            await self._publish_changes()
         except MembershipUnavailableError as error:
-            self._warn(error, "cannot publish this worker's gossip tag")
-            return None
+            self._warn("cannot publish this worker's gossip tags", error)
+        except InvalidRequestError as error:
+            self._warn(
+                f"cannot publish this worker's gossip tags because the agent's tags would exceed {MAX_TAG_BYTES} "
+                "bytes; the worker still gets tasks; delete some labels, or use fewer workers per agent",
+                error,
+            )
+        else:
+            self._last_warning = ""
+        return True
 
-    async def _publish_with_fallback(self) -> str | None:
-        """Set the tag, using the short form if the full one does not fit. Returns its text, or `None` on failure."""
-        for short in (False, True):
-            text = format_worker_tag(self._tag(), short=short)
-            try:
-                await self._membership.set_tags({self._key: text})
-            except InvalidRequestError as error:
-                if short:
-                    self._warn(
-                        error,
-                        "cannot publish this worker's gossip tag because the agent's tags would exceed 512 "
-                        "bytes (heartbeats are not affected); use shorter worker names or fewer workers per agent",
-                    )
-            except MembershipUnavailableError as error:
-                self._warn(error, "cannot publish this worker's gossip tag")
-                return None
-            else:
-                if short and not self._short:
-                    log.info(
-                        "using a short gossip tag because the agent's tag space is nearly full", worker=self._worker
-                    )
-                self._short, self._last_error_type = short, None
-                return text
-        return None
+    async def _publish_changes(self) -> None:
+        # The tags are read back, because a restarted agent has lost them.
+        published = dict(await self._membership.get_local_tags())
+        # The load comes first and on its own, because placement uses it, and the other tag may not fit.
+        wanted = {LOAD_TAG: f"{self._get_load():.1f}", self._key: format_worker_tag(self._get_tag())}
+        for name, value in wanted.items():
+            if published.get(name) != value:
+                await self._membership.set_tags({name: value})
 
-    async def _remove_tag(self) -> None:
-        try:
-            await self._membership.set_tags({self._key: None})
-        except (MembershipUnavailableError, InvalidRequestError) as error:
-            self._warn(error, "cannot publish this worker's gossip tag")
-
-    def _warn(self, error: Exception, message: str) -> None:
-        if self._last_error_type is not type(error):
+    def _warn(self, message: str, error: Exception) -> None:
+        if message != self._last_warning:
             log.warning(message, worker=self._worker, reason=str(error))
-        self._last_error_type = type(error)
+        self._last_warning = message

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -80,7 +80,7 @@ def list_workers(
 
 @workers.command()
 def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
-    """Show a worker's slots, hardware, software and labels.
+    """Show a worker's slots, hardware, software and labels, and whether they come from its heartbeats or from Serf.
 
     Example: warrener workers show job-node1
     """
@@ -90,9 +90,9 @@ def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
         print_json(worker)
         return
     member = next((item for item in members if item.name == worker.member), None)
-    for field, value in _list_worker_fields(worker, member):
-        if value:
-            print_line(f"{field:<10} {value}")
+    _print_fields("", _list_worker_fields(worker, member))
+    _print_fields("From its heartbeats:", _list_heartbeat_attributes(worker))
+    _print_fields(f"From Serf, as tags of {worker.member}:", _list_gossip_attributes(worker))
 
 
 @workers.command("members")
@@ -190,7 +190,6 @@ def _list_worker_fields(worker: WorkerView, member: GossipMemberView | None) -> 
     yield "note", worker.note
     yield "slots", f"{worker.free} free of {worker.slots}, {worker.attempts} attempts held"
     yield "withheld", f"{worker.withheld} of its slots, because of the host's load" if worker.withheld else ""
-    yield "load", f"{worker.load:.2f} per core"
     yield "speed", f"{worker.speed:g} times the mean of its kind" if worker.speed != 1 else ""
     yield "dedicated", " ".join(worker.dedicated)
     yield "host", f"{worker.host} at site {worker.site}"
@@ -204,9 +203,11 @@ def _list_worker_fields(worker: WorkerView, member: GossipMemberView | None) -> 
             f"{worker.gossip} for {format_elapsed(worker.gossip_since, None)}" if worker.gossip else "unknown to Serf"
         )
         yield "member", f"{worker.member}{address}, {since}"
-    if (tag := worker.tag) is not None:
-        load = "" if tag.load is None else f", load {tag.load:.1f}"
-        yield "tag", f"{tag.state}, {tag.free} free of {tag.slots}{load}"
+
+
+def _list_heartbeat_attributes(worker: WorkerView) -> Iterable[tuple[str, str]]:
+    if worker.load_source == "heartbeat":
+        yield "load", f"{worker.load:.2f} per core"
     if (attributes := worker.attributes) is not None:
         system, _, arch = attributes.platform.partition(" ")  # Use the names that task requirements use.
         yield from (("os", system.lower()), ("arch", arch), ("cpus", str(attributes.cores)))
@@ -216,11 +217,39 @@ def _list_worker_fields(worker: WorkerView, member: GossipMemberView | None) -> 
         yield "disk", f"{attributes.disk_mib / 1024:,.0f} GiB" if attributes.disk_mib else ""
         yield from (("warrener", attributes.warrener), ("build", attributes.build), ("python", attributes.python))
         yield "software", " ".join(attributes.software)
-        yield (
-            "labels",
-            " ".join(f"{name}={value}" if value else name for name, value in sorted(attributes.labels.items())),
-        )
+        yield "labels", _format_labels(attributes.labels)
         yield "targets", " ".join(attributes.targets)
+
+
+def _list_gossip_attributes(worker: WorkerView) -> Iterable[tuple[str, str]]:
+    if worker.load_source == "serf":
+        yield "load", f"{worker.load:.2f} per core"
+    if worker.tag is not None:
+        yield "advertises", f"{worker.tag.kind}, slots: {worker.tag.slots}"
+    if worker.gossip_attributes is None:
+        return
+    own = {} if worker.attributes is None else worker.attributes.labels
+    labels = worker.gossip_attributes.labels
+    used = {name: value for name, value in labels.items() if own.get(name, value) == value}
+    unused = {name: value for name, value in labels.items() if name not in used}
+    yield "software", " ".join(worker.gossip_attributes.software)
+    yield "labels", _format_labels(used)
+    if unused:
+        yield "not used", f"{_format_labels(unused)} (the worker's own WARRENER_LABELS take precedence)"
+
+
+def _format_labels(labels: Mapping[str, str]) -> str:
+    return " ".join(f"{name}={value}" if value else name for name, value in sorted(labels.items()))
+
+
+def _print_fields(heading: str, fields: Iterable[tuple[str, str]]) -> None:
+    """Print the fields that have a value, below a heading if there is one."""
+    lines = [f"{field:<10} {value}" for field, value in fields if value]
+    if lines and heading:
+        print_line()
+        print_line(heading)
+    for line in lines:
+        print_line(line)
 
 
 # Watching

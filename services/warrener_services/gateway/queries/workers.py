@@ -71,6 +71,8 @@ def _build_view(worker: WorkerRow, *, is_silent: bool) -> WorkerView:
         free=0 if is_silent or worker.state == "leaving" else worker.free,
         state="gone" if worker.state == "leaving" else "silent" if is_silent else worker.state,
         limit=worker.slot_limit,
+        load=worker.host_load,
+        load_source="heartbeat" if worker.gossip_load is None else "serf",
     )
 
 
@@ -91,7 +93,7 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
                     free=capacity,
                     location=SiteLocation(worker.site),
                     attributes=get_worker_attributes(worker),
-                    delay_ms=get_host_cost_ms(worker.load),
+                    delay_ms=get_host_cost_ms(worker.host_load),
                     dedicated=frozenset(worker.dedicated),
                     cached=worker.cached,
                     speed=worker.speed,

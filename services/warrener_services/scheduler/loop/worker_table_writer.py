@@ -90,5 +90,8 @@ def _needs_write(row: WorkerRow, stored: WorkerRow | None, now: datetime) -> boo
     if stored is None or now - stored.last_heartbeat_at >= REFRESH_INTERVAL:
         return True
     return stored != row._replace(
-        load=stored.load, disk_free_mib=stored.disk_free_mib, last_heartbeat_at=stored.last_heartbeat_at
+        load=stored.load,
+        gossip_load=stored.gossip_load,
+        disk_free_mib=stored.disk_free_mib,
+        last_heartbeat_at=stored.last_heartbeat_at,
     )

@@ -13,7 +13,6 @@ from warrener.membership.serf.agent_config import (
     SerfAgentConfig,
     build_agent_config,
     build_query_agent_config,
-    render_config_file,
 )
 from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
 from warrener.messages.signing import create_keys
@@ -25,9 +24,7 @@ def settings_in(directory: Path, **more: Any) -> Settings:
 
 
 def tags_of(plan: SerfAgentConfig) -> dict[str, str]:
-    config = render_config_file(plan, "hare-1", rpc_port=1, rpc_auth="x", snapshot=plan.directory / "snapshot")["tags"]
-    assert isinstance(config, dict)
-    return config
+    return dict(plan.tags)
 
 
 async def test_agent_advertises_its_site_in_tags(tmp_path: Path) -> None:

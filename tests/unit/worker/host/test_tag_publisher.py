@@ -1,4 +1,4 @@
-"""Tests for publishing, restoring, shortening and removing a worker's Serf tag."""
+"""Tests for publishing, restoring and removing a worker's Serf tags."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ from tests.support.membership import FakeMembership
 from tests.support.waiting import wait_until
 from warrener.core.ids import WorkerName
 from warrener.core.task_kinds import TaskKind
-from warrener.membership import tags
 from warrener.membership.base import GossipMember, MemberStatus
 from warrener.membership.tags import WorkerGossipTag
 from warrener.worker.host.tag_publisher import GossipTagPublisher
 
-TAG = WorkerGossipTag(TaskKind.JOB, "up", "b1", 3, 4, site="local", load=0.5, digest="abcdefgh")
+TAG = WorkerGossipTag(TaskKind.JOB, 4, "local")
 NAME = WorkerName("job-a")
 
 
@@ -32,7 +31,7 @@ def pool(**member_tags: str) -> FakeMembership:
 
 
 async def publish_until(gossip: FakeMembership, condition: Callable[[dict[str, str]], object], **more: object) -> None:
-    tag_publisher = asyncio.create_task(GossipTagPublisher(gossip, NAME, lambda: TAG, **more).run())
+    tag_publisher = asyncio.create_task(GossipTagPublisher(gossip, NAME, lambda: TAG, lambda: 0.52, **more).run())
     try:
         await wait_until(gossip.get_local_tags, lambda member_tags: condition(dict(member_tags)))
     finally:
@@ -45,10 +44,10 @@ async def test_tag_is_published_while_running_and_removed_on_stop() -> None:
     gossip, names = pool(), []
     await publish_until(
         gossip,
-        lambda member_tags: member_tags.get("w:job-a") == tags.format_worker_tag(TAG),
+        lambda member_tags: member_tags.get("w:job-a") == "job 4 local",
         on_member_name=names.append,
     )
-    assert dict(await gossip.get_local_tags()) == {}
+    assert dict(await gossip.get_local_tags()) == {"load": "0.5"}
     assert "hare" in names
 
 
@@ -65,19 +64,11 @@ async def test_tag_lost_by_agent_is_published_again() -> None:
     await publish_until(gossip, lose)
 
 
-async def test_short_tag_is_used_if_full_tag_does_not_fit() -> None:
-    gossip = pool(other="x" * 470)
-    with capture_logs() as logs:
-        await publish_until(
-            gossip, lambda member_tags: member_tags.get("w:job-a") == tags.format_worker_tag(TAG, short=True)
-        )
-    assert "short gossip tag" in str(logs)
-
-
-async def test_tag_that_does_not_fit_is_logged_once() -> None:
-    gossip, polls = pool(other="x" * 490), []
+async def test_tag_that_does_not_fit_is_logged_once_and_load_is_still_published() -> None:
+    gossip, polls = pool(other="x" * 485), []
     with capture_logs() as logs:
         await publish_until(gossip, lambda _: polls.append(1) or len(polls) > 30)
     text = [line for line in logs if "would exceed 512 bytes" in line["event"]]
     assert len(text) == 1
     assert text[0]["worker"] == NAME
+    assert (await gossip.get_local_tags())["load"] == "0.5"

@@ -11,6 +11,7 @@ from fastapi import APIRouter, Query, Request, Response
 
 from warrener.api.admin import WorkerView, count_used_slots
 from warrener.core.errors import ForbiddenError, NotFoundError
+from warrener.messages.heartbeats import merge_labels
 from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import is_allowed
@@ -110,6 +111,6 @@ async def load_worker_page(gateway: GatewayContext, workers: Sequence[WorkerView
 
 
 def _matches(worker: WorkerView, text: str) -> bool:
-    labels = worker.attributes.labels if worker.attributes else {}
+    labels = merge_labels(worker.attributes, worker.gossip_attributes)
     names = (worker.name, worker.host, *worker.task_queues, *(f"{key}={value}" for key, value in labels.items()))
     return any(text in name.lower() for name in names)

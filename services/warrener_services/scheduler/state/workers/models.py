@@ -55,7 +55,11 @@ class WorkerRecord:
     digest: str = ""
     attributes: Mapping[str, AttributeValue] = field(default_factory=dict)
     """All attributes that task requirements can refer to."""
-    load: float = 0.0
+
+    @property
+    def load(self) -> float:
+        """The load per core of the host on which the worker's jobs run, or 0 if they run elsewhere."""
+        return 0.0 if self.row.detached_jobs else self.row.host_load
 
     @property
     def site(self) -> str:

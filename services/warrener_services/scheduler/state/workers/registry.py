@@ -22,6 +22,7 @@ from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL,
 from warrener.scheduling.alerts import AlertKind
 from warrener.workflows.worker_matching import get_worker_attributes
 from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
+from warrener_services.scheduler.state.workers.gossip_tags import GossipTagRegistry
 from warrener_services.scheduler.state.workers.hosts import HostFailureHistory, HostRestrictions, HostSpeedTracker
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerDetector, WorkerRecord
 from warrener_services.scheduler.state.workers.pending_claims import PendingClaimBuffer
@@ -36,7 +37,15 @@ WORKER_EXPIRY = timedelta(minutes=10)
 
 _REQUEST_INTERVAL, _REQUEST_BATCH_SIZE = timedelta(seconds=5), 500
 _get_capabilities = attrgetter(
-    "instance_id", "site", "row.state", "row.slots", "row.withheld", "has_attributes", "digest", "row.speed"
+    "instance_id",
+    "site",
+    "row.state",
+    "row.slots",
+    "row.withheld",
+    "has_attributes",
+    "digest",
+    "row.speed",
+    "row.member",
 )
 _MAX_LOST_ALERTS = 1_000
 _OPEN_HOSTS_TTL = timedelta(seconds=1)
@@ -72,6 +81,7 @@ class WorkerRegistry:
         self._observations: dict[str, PoolObservations] = {}
         self._workers: dict[str, WorkerRecord] = {}
         self._by_queue: dict[PoolQueue, dict[str, WorkerRecord]] = defaultdict(dict)
+        self._gossip_tags = GossipTagRegistry()
         self._failed_at: dict[str, datetime] = {}
         self._returned: dict[str, tuple[datetime, datetime]] = {}
         """The members that gossip reports as alive again, each with the times of its failure and its return."""
@@ -137,11 +147,12 @@ class WorkerRegistry:
         return location
 
     def load(self, tx: Transaction, now: datetime) -> None:
-        """Reload the drains, pauses and lost-worker alerts from the database.
+        """Reload the drains, pauses, lost-worker alerts and Serf's last known attributes from the database.
 
         The workers known from heartbeats are kept.
         """
         self.restrictions.set_suspensions(tx.suspensions.load(now), now)
+        self._gossip_tags.restore(tx.workers.list_recent(now), now)
         kinds = [AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE]
         alerts = tx.alerts.list(AlertFilter(kinds=kinds, limit=_MAX_LOST_ALERTS))
         self.alerted_lost, self.alerted_disconnected = (
@@ -153,6 +164,7 @@ class WorkerRegistry:
         """Remove workers that have long been silent, so that names such as container IDs do not accumulate."""
         for name in [worker.name for worker in self if now - worker.last_heartbeat_at >= WORKER_EXPIRY]:
             self._remove(name)
+        self._gossip_tags.remove_unused({worker.row.member for worker in self}, now - WORKER_EXPIRY)
         self._unresponsive_at = {
             name: at for name, at in self._unresponsive_at.items() if now - at < UNRESPONSIVE_PERIOD
         }
@@ -240,14 +252,14 @@ class WorkerRegistry:
             dedicated=frozenset(row.dedicated),
             digest=heartbeat.digest,
             attributes=get_worker_attributes(row),
-            load=0.0 if row.detached_jobs else row.load,
         )
 
     def _build_row(self, heartbeat: Heartbeat, known: WorkerRecord | None, now: datetime) -> WorkerRow:
         attributes = known.row.attributes if known is not None and known.digest == heartbeat.digest else None
         speeds = self.get_observations(get_worker_pool(heartbeat.worker)).speeds
         speed = 1.0 if heartbeat.detached_jobs else speeds.get_speed(heartbeat.task_kind, get_qualified_host(heartbeat))
-        return WorkerRow.from_heartbeat(heartbeat, now, attributes, speed)
+        row = WorkerRow.from_heartbeat(heartbeat, now, attributes, speed)
+        return self._gossip_tags.apply(row, now)
 
     def list_rows(self) -> list[WorkerRow]:
         """Return the rows of the registered workers, and of those that have recently shut down."""
@@ -359,6 +371,7 @@ class WorkerRegistry:
 
     def record_members(self, message: MembershipUpdate, now: datetime) -> bool:
         """Apply a membership update from gossip, and return whether it reports a newly failed member."""
+        self._apply_gossip_tags(self._gossip_tags.record(message.members, now), now)
         named = {member.name for member in message.members}
         before = dict(self._failed_at)
         if message.is_snapshot:
@@ -378,6 +391,18 @@ class WorkerRegistry:
             while len(known) > self.max_workers:
                 del known[next(iter(known))]
         return has_new_failure
+
+    def _apply_gossip_tags(self, members: set[str], now: datetime) -> None:
+        """Update the workers that name one of these members as their agent."""
+        if not members:
+            return
+        for worker in self:
+            if worker.row.member in members:
+                before = worker.row.gossip_attributes
+                worker.row = self._gossip_tags.apply(worker.row, now)
+                if worker.row.gossip_attributes != before:
+                    worker.attributes = get_worker_attributes(worker.row)
+                    self.has_changed = True
 
     def is_returning(self, worker: WorkerRecord, now: datetime) -> bool:
         """Return whether a worker's host has just come back, but the worker has sent no heartbeat since the failure.

@@ -1,0 +1,2 @@
+ALTER TABLE workers ADD COLUMN gossip_attributes TEXT;
+ALTER TABLE workers ADD COLUMN gossip_load DOUBLE;
