@@ -2155,7 +2155,7 @@ components:
           additionalProperties:
             maxLength: 512
             type: string
-          maxProperties: 100
+          maxProperties: 256
           propertyNames:
             maxLength: 512
           title: Tags
