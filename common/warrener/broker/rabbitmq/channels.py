@@ -15,7 +15,7 @@ from aio_pika.exceptions import ChannelInvalidStateError
 
 _CLOSE_TIMEOUT_S = 2.0
 
-_closing_tasks: set[asyncio.Task[None]] = set()
+_closing_tasks: set[asyncio.Future[None]] = set()
 """The tasks that are closing channels. Each ends at the latest with its connection."""
 
 
@@ -65,7 +65,7 @@ async def close_channel(channel: AbstractChannel) -> None:
     connection, with the subscriptions of all worker pools.
     """
     if not channel.is_closed:
-        closing = asyncio.create_task(channel.close())
+        closing = asyncio.ensure_future(channel.close())
         _closing_tasks.add(closing)
         closing.add_done_callback(_closing_tasks.discard)
         await asyncio.wait([closing], timeout=_CLOSE_TIMEOUT_S)

@@ -29,7 +29,7 @@ def install_lenient_decoders() -> None:
     decode.METHODS["shortstr"] = _decode_short_string
     decode.METHODS["table"] = _decode_table
     decode.METHODS["timestamp"] = _decode_timestamp
-    commands.Basic.Properties.unmarshal = _decode_properties  # type: ignore[method-assign]
+    commands.Basic.Properties.unmarshal = _decode_properties  # type: ignore[method-assign, assignment]
 
 
 def _decode_short_string(data: bytes) -> tuple[int, str]:

@@ -29,7 +29,7 @@ class ConfirmPublisher:
         self._transport = get_transport(connection)
         self._channel = channel
         self._user = user
-        self._alarm: asyncio.Future[object] | None = None  # It is pending while the broker blocks the connection.
+        self._alarm: asyncio.Future[None] | None = None  # It is pending while the broker blocks the connection.
         channel.close_callbacks.add(self._on_channel_closed)
 
     @property

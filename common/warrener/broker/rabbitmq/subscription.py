@@ -314,6 +314,7 @@ class AmqpSubscription:
         if not self._arrived:
             self._arrived_bytes = 0
         is_flood = self._arrived_bytes > _MAX_UNTRUSTED_BYTES and self._queues[message.consumer_tag or ""].untrusted
+        assert isinstance(message, IncomingMessage)
         message.body = b"" if is_flood else message.body[:_TRUNCATED_BODY_BYTES]
         self._arrived_bytes += len(message.body)
         self._arrived.append(message)
