@@ -31,7 +31,6 @@ from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from warrener.api.base import RequestModel, attribute_requests_to
 from warrener.client.async_client import AsyncClient
-from warrener.client.transport import HttpResponseReader
 from warrener.core.errors import (
     ConflictError,
     ForbiddenError,
@@ -515,10 +514,7 @@ async def test_token_warns_its_user_and_the_administrators_before_it_expires(gat
         kinds = [alert.kind for alert, _ in await monitor.poll(gateway.now) if not alert.resolved]
         seen.append(("warrener-warning" in response.headers, kinds))
     assert seen == [(False, []), (True, ["token-expiring"])]
-    with pytest.warns(UserWarning, match=f"the token {created['id']} expires at"):
-        HttpResponseReader().feed(
-            f"HTTP/1.1 204 OK\r\nWarrener-Warning: {response.headers['warrener-warning']}\r\n\r\n".encode()
-        )
+    assert response.headers["warrener-warning"].startswith(f"the token {created['id']} expires at")
 
 
 async def test_users_never_see_the_address_of_the_database() -> None:

@@ -13,7 +13,7 @@ import httpx
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SchedulesHarness
 from warrener.client.blocking import get_result
-from warrener.client.connection import BlockingGatewayConnection
+from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.requests import HttpRequest
 from warrener.client.sync_client import Client, _CombinedClientApi
 from warrener.core.errors import InvalidRequestError

@@ -4,8 +4,8 @@
     async_client.py             `AsyncClient`, the client for asyncio
     endpoints/                  the methods of both clients, grouped by topic
     connection.py               sends and retries requests
-    transport.py                HTTP over connections that are kept open
-    async_connection.py         the same two for asyncio
+    blocking_connection.py      does so with `http.client`
+    async_connection.py         does so with httpx, for asyncio
     workflow_files.py           loads a workflow from a YAML or Python file
     fingerprint.py              tells whether a running server suits a command
     local_server.py             a client's session with a server on this host

@@ -1,120 +1,57 @@
-"""The connection and the HTTP transport for asyncio. They are separate because commands do not import asyncio."""
+"""The connection for asyncio, which uses httpx. It is separate because commands import neither."""
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
-from typing import TypeVar, cast
+from contextlib import aclosing
+from typing import TYPE_CHECKING, TypeVar
 
 from warrener.client.connection import BusyCallback, GatewayConnection
 from warrener.client.gateway_address import GatewayAddress
-from warrener.client.transport import (
-    MAX_IDLE_CONNECTIONS,
-    HttpResponse,
-    HttpResponseReader,
-    HttpTransportBase,
-    can_reuse,
-    convert_connect_errors,
-)
+from warrener.client.responses import ConnectError, HttpResponse
+from warrener.config.transport_security import create_https_context
+from warrener.core.errors import ClientClosedError, describe_error
+
+if TYPE_CHECKING:
+    from warrener.config.http_clients import ProxyRouter
 
 T = TypeVar("T")
 MAX_CONNECTIONS = 100
 
 
-class _HttpClientProtocol(asyncio.Protocol):
-    """One connection. A `StreamWriter` would leave the parent's event loop when a forked process finalizes it."""
-
-    def __init__(self) -> None:
-        self.received: asyncio.Queue[bytes] = asyncio.Queue()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast("asyncio.Transport", transport)
-
-    def data_received(self, data: bytes) -> None:
-        self.received.put_nowait(data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        del exc
-        self.received.put_nowait(b"")
-
-
-class AsyncHttpTransport(HttpTransportBase):
-    """A transport that waits on the event loop."""
-
-    def __init__(self, address: GatewayAddress) -> None:
-        super().__init__(address)
-        self._idle: list[tuple[_HttpClientProtocol, float]] = []
-        self._connections: set[_HttpClientProtocol] = set()
-        self._slots = asyncio.Semaphore(MAX_CONNECTIONS)
-        self._is_closed = False
-
-    async def request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
-        """Send a request like `BlockingHttpTransport.request`, once fewer than `MAX_CONNECTIONS` are in progress."""
-        async with self._slots:
-            reader = HttpResponseReader()
-            connection = self._take_idle() or await self._connect(timeout_s)
-            try:
-                if not connection.transport.is_closing():
-                    connection.transport.write(self._encode(method, target, body))
-                while reader.response is None:
-                    async with asyncio.timeout(timeout_s):
-                        reader.feed(await connection.received.get())
-                return reader.response
-            finally:
-                if reader.is_reusable and not self._is_closed and len(self._idle) < MAX_IDLE_CONNECTIONS:
-                    self._idle.append((connection, time.monotonic()))
-                else:
-                    self._disconnect(connection)
-
-    async def close(self) -> None:
-        """Close all connections, which makes the requests in progress fail."""
-        self._is_closed = True
-        self._idle.clear()
-        for connection in [*self._connections]:
-            self._disconnect(connection)
-        await asyncio.sleep(0)  # The event loop closes the sockets in its next iteration.
-
-    def _disconnect(self, connection: _HttpClientProtocol) -> None:
-        self._connections.discard(connection)
-        connection.transport.abort()
-
-    def _take_idle(self) -> _HttpClientProtocol | None:
-        while self._idle:
-            connection, since_s = self._idle.pop()
-            transport = connection.transport
-            is_clean = connection.received.empty() and not (transport.is_closing() or transport.get_write_buffer_size())
-            if is_clean and can_reuse(transport.get_extra_info("socket"), since_s):
-                return connection
-            self._disconnect(connection)
-        return None
-
-    async def _connect(self, timeout_s: float) -> _HttpClientProtocol:
-        loop, connection = asyncio.get_running_loop(), _HttpClientProtocol()
-        with convert_connect_errors():
-            async with asyncio.timeout(timeout_s):
-                if self._address.socket is None:
-                    await loop.create_connection(lambda: connection, self._host, self._port, ssl=self._tls_context)
-                else:
-                    await loop.create_unix_connection(lambda: connection, self._address.socket)
-        self._connections.add(connection)
-        return connection
-
-
 class AsyncGatewayConnection(GatewayConnection):
-    """A connection that waits on the asyncio event loop."""
+    """A connection that waits on the asyncio event loop.
+
+    It uses httpx's transport without its client, which would log every request in the user's program, and keep cookies.
+    """
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
         super().__init__(address, overload_timeout_s, on_busy)
-        self._opened: list[AsyncHttpTransport] = []
-        self._open()
+        self._routers: dict[GatewayAddress, ProxyRouter] = {}
+        self._slots = asyncio.Semaphore(MAX_CONNECTIONS)  # httpx's own queue takes quadratic time.
 
-    def _open(self) -> None:
-        self._transport = AsyncHttpTransport(self._address)
-        self._opened.append(self._transport)
+    async def request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+        import httpx
 
-    async def _request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
-        return await self._transport.request(method, target, body, timeout_s)
+        address = self._address
+        try:
+            request = httpx.Request(
+                method,
+                address.origin + address.base_path + target,
+                headers=address.build_headers(body),
+                content=body,
+                extensions={"timeout": httpx.Timeout(timeout_s).as_dict()},
+            )
+            async with self._slots, aclosing(await self._get_router(address).handle_async_request(request)) as received:
+                content = await received.aread()
+        except (httpx.ConnectError, httpx.InvalidURL, UnicodeError) as error:
+            raise ConnectError(describe_error(error)) from error
+        except httpx.TimeoutException as error:
+            raise TimeoutError(describe_error(error)) from error
+        except httpx.HTTPError as error:
+            raise OSError(str(error) or "the server closed the connection") from error
+        return HttpResponse.from_headers(received.status_code, content, received.reason_phrase, received.headers)
 
     async def sleep(self, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
@@ -123,8 +60,20 @@ class AsyncGatewayConnection(GatewayConnection):
         return await asyncio.to_thread(function)
 
     async def close(self) -> None:
+        """Close all connections, which makes the requests in progress fail."""
         self._is_closed = True
-        while self._opened:
-            await self._opened.pop().close()
+        while self._routers:
+            _, router = self._routers.popitem()
+            await router.aclose()
         if self._session is not None:
             await asyncio.to_thread(self._session.close)
+
+    def _get_router(self, address: GatewayAddress) -> ProxyRouter:
+        from warrener.config.http_clients import ProxyRouter
+
+        if self._is_closed:
+            raise ClientClosedError
+        if address not in self._routers:
+            tls = create_https_context() if address.uses_tls else None
+            self._routers[address] = ProxyRouter(tls, socket=address.socket, has_credentials=True)
+        return self._routers[address]

@@ -1,18 +1,17 @@
-"""The connection through which a client reaches the gateway. The one for asyncio is in `async_connection`."""
+"""The connection through which a client reaches the gateway. Its two subclasses have their own modules."""
 
 from __future__ import annotations
 
 import json
-import time
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, TypeVar
 
 from warrener.client.gateway_address import GatewayAddress, parse_gateway_url
 from warrener.client.requests import TIMEOUT_S, HttpRequest, check_no_token
-from warrener.client.responses import RequestRetrier, build_unavailable_error, parse_response, parse_view
-from warrener.client.transport import BlockingHttpTransport, HttpResponse
+from warrener.client.responses import HttpResponse, RequestRetrier, build_unavailable_error, parse_response, parse_view
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
 from warrener.core.json_utils import Json
 from warrener.core.users import is_api_token
@@ -26,10 +25,16 @@ BusyCallback = Callable[[OverloadedError, float], None]
 """Receives the error of an overloaded gateway, and the seconds that the client will wait before it retries."""
 
 
+@lru_cache(maxsize=16)
+def _warn_once(text: str) -> None:
+    warnings.warn(text, stacklevel=1)
+
+
 class GatewayConnection(ABC):
     """Sends requests to the gateway and retries them. Subclasses implement the I/O, for asyncio or by blocking."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
+        address.check_host()
         self._address, self._overload_timeout_s, self._on_busy = address, overload_timeout_s, on_busy
         self._configured_address, self._session = address, address.session
         self.configuration = address.configuration
@@ -124,7 +129,7 @@ class GatewayConnection(ABC):
             raise ClientClosedError
         await self._find_local_server()
         try:
-            response = await self._request(method, target, body, timeout_s)
+            response = await self.request(method, target, body, timeout_s)
         except OSError as error:
             self._has_fleet_gateway = False
             if self.is_embedded:  # The next try restarts it.
@@ -133,6 +138,8 @@ class GatewayConnection(ABC):
                 ) from None
             raise build_unavailable_error(self._address, error) from None
         self._has_fleet_gateway = self._address is self._configured_address
+        if response.warning:
+            _warn_once(response.warning)
         return response
 
     async def _find_local_server(self) -> None:
@@ -143,7 +150,6 @@ class GatewayConnection(ABC):
             gateway = self._configured_address.find_moved_socket()
             if gateway is None and self._local_gateway is not None:
                 self._address, self._local_gateway = self._configured_address, None
-                self._open()
         else:
             gateway = self._session.live_gateway or await self.run_blocking(self._session.get_gateway)
         if gateway is not None and gateway != self._local_gateway:
@@ -151,16 +157,22 @@ class GatewayConnection(ABC):
             # An embedded server has no users, so an API token is meant for another installation.
             token = "" if self.is_embedded and self.has_api_token else configured.token
             self._address = parse_gateway_url(gateway, token).select_project(configured.project)
-            self._open()
             self._local_gateway = gateway
 
     @abstractmethod
-    def _open(self) -> None:
-        """Create the transport for the current address."""
+    async def request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+        """Send a request once to the current address. Only the caller knows whether it is safe to repeat it.
 
-    @abstractmethod
-    async def _request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
-        """Pass a request to the transport."""
+        Args:
+            method: The HTTP method.
+            target: The percent-encoded path and query.
+            body: JSON, or nothing.
+            timeout_s: The longest time to wait for the server at each step.
+
+        Raises:
+            ConnectError: If the server cannot be reached.
+            OSError: If the request fails in another way. The server may have processed it.
+        """
 
     @abstractmethod
     async def sleep(self, delay_s: float) -> None:
@@ -169,32 +181,3 @@ class GatewayConnection(ABC):
     @abstractmethod
     async def run_blocking(self, function: Callable[[], T]) -> T:
         """Call a function that blocks, such as one that reads files, and return its result."""
-
-
-class BlockingGatewayConnection(GatewayConnection):
-    """A connection that blocks the calling thread. Its coroutines never suspend, so they need no event loop."""
-
-    def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
-        super().__init__(address, overload_timeout_s, on_busy)
-        self._opened: list[BlockingHttpTransport] = []
-        self._open()
-
-    def _open(self) -> None:
-        self._transport = BlockingHttpTransport(self._address)
-        self._opened.append(self._transport)
-
-    async def _request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
-        return self._transport.request(method, target, body, timeout_s)
-
-    async def sleep(self, delay_s: float) -> None:
-        time.sleep(delay_s)  # noqa: ASYNC251 - there is no event loop to yield to
-
-    async def run_blocking(self, function: Callable[[], T]) -> T:
-        return function()
-
-    def close(self) -> None:
-        self._is_closed = True
-        while self._opened:
-            self._opened.pop().close()
-        if self._session is not None:
-            self._session.close()

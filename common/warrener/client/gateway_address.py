@@ -9,11 +9,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urlsplit
 
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
 from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_default_state_dir, read_record
 from warrener.config.client_settings import read_client_settings
 from warrener.config.config_file import NO_CONFIGURATION, Configuration, load_configuration
+from warrener.config.proxies import build_basic_login
 from warrener.config.transport_security import check_url
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import is_project_name, sanitize_name
@@ -47,14 +49,40 @@ class GatewayAddress:
     def __post_init__(self) -> None:
         if self.project and not is_project_name(self.project):
             raise InvalidRequestError(f"project: {self.project[:80]!r} is not a valid name; use only a-z, 0-9, _ and -")
+        if not (self.token.isascii() and self.token.isprintable()):
+            raise InvalidRequestError("the token contains a line break or another invalid character; remove it")
+
+    def check_host(self) -> None:
+        """Raise `InvalidRequestError` if the URL has an invalid host or port."""
+        with suppress(ValueError):  # Its message could contain a part of a password.
+            url = urlsplit(self.base_url)
+            if url.hostname and url.port != 0 and " " not in url.hostname:
+                return
+        raise InvalidRequestError("WARRENER_GATEWAY has an invalid host or port; use http(s)://host:port")
 
     def select_project(self, project: str | None) -> GatewayAddress:
         """Return this address with another project, if one is given."""
         return replace(self, project=project) if project else self
 
     @property
-    def headers(self) -> dict[str, str]:
-        headers = {"Authorization": self.token and f"Bearer {self.token}", PROJECT_HEADER: self.project}
+    def origin(self) -> str:
+        """The scheme, the host and the port, as a URL without a user."""
+        url = urlsplit(self.base_url)
+        return f"{url.scheme}://{url.netloc.rpartition('@')[2]}"
+
+    @property
+    def base_path(self) -> str:
+        """The percent-encoded path below which a proxy serves the gateway. It is usually empty."""
+        return quote(urlsplit(self.base_url).path, safe="/%@:+,=")
+
+    def build_headers(self, body: bytes) -> dict[str, str]:
+        """Return the headers of a request with this JSON body. A login in the URL takes the place of the token."""
+        headers = {
+            "Authorization": build_basic_login(urlsplit(self.base_url)) or (self.token and f"Bearer {self.token}"),
+            "Content-Type": "application/json" if body else "",
+            "User-Agent": "warrener",
+            PROJECT_HEADER: self.project,
+        }
         return {name: value for name, value in headers.items() if value}
 
     @property

@@ -6,12 +6,12 @@ import json
 import secrets
 import time
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
-from warrener.client.transport import ConnectError, HttpResponse
 from warrener.core.errors import (
+    PROXY_ERROR_MARKER,
     UNTRUSTED_CERTIFICATE,
     ConflictError,
     FailureCause,
@@ -31,6 +31,9 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 
 if TYPE_CHECKING:
+    from email.message import Message
+
+    from httpx import Headers
     from pydantic import TypeAdapter
 
     from warrener.api.runs import RunDetailView
@@ -49,6 +52,31 @@ _BACKOFF_FACTOR = 1.5
 _random = secrets.SystemRandom()
 
 
+class HttpResponse(NamedTuple):
+    """The parts of a response that the clients use.
+
+    `retry_after` and `warning` are the values of the headers `Retry-After` and `Warrener-Warning`.
+    """
+
+    status: int
+    body: bytes
+    reason: str = ""
+    retry_after: str = ""
+    warning: str = ""
+
+    @classmethod
+    def from_headers(cls, status: int, body: bytes, reason: str, headers: Headers | Message) -> HttpResponse:
+        return cls(status, body, reason, headers.get("Retry-After", ""), headers.get("Warrener-Warning", ""))
+
+    @property
+    def is_success(self) -> bool:
+        return 200 <= self.status < 300  # noqa: PLR2004
+
+
+class ConnectError(OSError):
+    """No connection could be made, for another reason than a timeout. The request was not sent."""
+
+
 class GatewayNotRunningError(GatewayUnavailableError):
     """No gateway is running. The request is not retried, so that the user gets the error immediately."""
 
@@ -60,7 +88,7 @@ class GatewayStartingError(GatewayUnavailableError):
 def build_unavailable_error(address: GatewayAddress, error: Exception) -> GatewayUnavailableError:
     """Return an error that tells the user what to do when the gateway does not respond.
 
-    Callers raise it `from None`, because the transport's traceback would not help the user.
+    Callers raise it `from None`, because the library's traceback would not help the user.
     """
     reason = (
         "the server at this address is not a gateway"
@@ -83,8 +111,11 @@ def build_unavailable_error(address: GatewayAddress, error: Exception) -> Gatewa
             "Run a workflow with `warrener run FILE`. To use a server instead: is `warrener up` running? Start it, or "
             "set WARRENER_GATEWAY to the gateway's address"
         )
+    error_class = GatewayNotRunningError if isinstance(error, ConnectError) else GatewayUnavailableError
+    if PROXY_ERROR_MARKER in reason:  # The reason says what to check.
+        return error_class(f"cannot reach the gateway at {address.display_name}: {reason}")
     command = "warrener serve gateway" if address.is_distributed else "warrener up"
-    return (GatewayNotRunningError if isinstance(error, ConnectError) else GatewayUnavailableError)(
+    return error_class(
         f"cannot reach the gateway at {address.display_name} ({reason}); is `{command}` running? Start it, "
         "or set WARRENER_GATEWAY to the gateway's address"
     )

@@ -27,7 +27,8 @@ from typing import TYPE_CHECKING, Any, Self
 
 from warrener.api.runs import RunCommandResponse, RunDetailView, SubmittedRun
 from warrener.client.blocking import BlockingWrapper, blocking, get_result
-from warrener.client.connection import BlockingGatewayConnection, BusyCallback
+from warrener.client.blocking_connection import BlockingGatewayConnection
+from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi

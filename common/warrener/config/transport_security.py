@@ -58,7 +58,7 @@ def get_transport_security(url: str) -> TransportSecurity:
         is_verified = scheme == "https" or (scheme == "amqps" and query.get("no_verify_ssl", ["0"]) == ["0"])
     if is_verified:
         return TransportSecurity.VERIFIED_TLS
-    return TransportSecurity.LOCAL if all(map(_is_local, hosts)) else TransportSecurity.INSECURE
+    return TransportSecurity.LOCAL if all(map(is_local_address, hosts)) else TransportSecurity.INSECURE
 
 
 def get_tls_remedy(url: str) -> str:
@@ -114,7 +114,7 @@ def _get_scheme(url: str) -> str:
     return url.partition(":")[0].partition("+")[0].lower()
 
 
-def _is_local(address: str) -> bool:
+def is_local_address(address: str) -> bool:
     """Return whether `host[:port]` is on this host. Without a host, it is a Unix socket or invalid."""
     try:
         host = urlsplit(f"//{address}").hostname

@@ -218,6 +218,8 @@ class TargetDownError(TaskFailedError):
 
 def explain_connection_error(text: str) -> str:
     """Translate a connection error from the system or a library into plain language. Other text is unchanged."""
+    if PROXY_ERROR_MARKER in text:  # The failure of a proxy has been explained already.
+        return text
     if reason := text.partition("certificate verify failed: ")[2].partition(" (_ssl.c")[0]:
         return f"{UNTRUSTED_CERTIFICATE}: {reason.rstrip('.')}"
     for fragment, explanation in _CONNECTION_ERROR_EXPLANATIONS:
@@ -226,6 +228,8 @@ def explain_connection_error(text: str) -> str:
     return text
 
 
+PROXY_ERROR_MARKER = "the proxy"
+"""The words by which a message that explains the failure of a proxy is recognized."""
 UNTRUSTED_CERTIFICATE = "the server's TLS certificate is not trusted"
 _CONNECTION_ERROR_EXPLANATIONS = (
     ("Connect call failed", "connection refused: nothing is listening at that address"),

@@ -121,11 +121,8 @@ class UploadStore:
     async def _request_once(self, route: str, params: Mapping[str, Any]) -> bytearray:
         assert self._link is not None
         url, body = f"{API_PREFIX}/uploads/manifests/{self._link.manifest}/{route}", bytearray()
-        # Each request uses a new connection, because a busy gateway closes old connections that have no bearer token.
-        headers, params = (
-            {"Connection": "close", "Accept-Encoding": "identity"},
-            {**params, "until_s": self._link.until_s},
-        )
+        headers = {"Accept-Encoding": "identity"}
+        params = {**params, "until_s": self._link.until_s}
         async with _connect(self._gateway) as http, http.stream("GET", url, params=params, headers=headers) as response:
             if response.is_server_error or response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
                 raise ConnectionError("it is overloaded or cannot reach its database")
@@ -167,11 +164,13 @@ async def _connect(gateway: str) -> AsyncIterator[httpx.AsyncClient]:
     """Yield a client for a gateway. Its errors become `ConnectionError`."""
     import httpx
 
+    from warrener.config.http_clients import create_http_client
+
     socket = gateway.removeprefix("unix:") if gateway.startswith("unix:") else None
-    base = "http://warrener" if socket else gateway
-    transport = httpx.AsyncHTTPTransport(uds=socket, verify=base.startswith("https:") and _get_tls_context())
+    tls = _get_tls_context() if gateway.startswith("https:") else None
     try:
-        async with httpx.AsyncClient(transport=transport, base_url=base, timeout=30, trust_env=False) as http:
+        async with create_http_client(tls, 30, socket=socket, has_credentials=True) as http:
+            http.base_url = httpx.URL("http://warrener" if socket else gateway)
             yield http
     except (httpx.HTTPError, httpx.InvalidURL) as error:
         raise ConnectionError(explain_connection_error(describe_error(error))) from None

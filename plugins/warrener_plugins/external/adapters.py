@@ -83,7 +83,7 @@ class HttpJobAdapter(ExternalJobAdapter):
     def __init__(self, options: Mapping[str, Json], settings: Settings) -> None:
         super().__init__(options, settings)
         self._options = parsed = HttpAdapterOptions.model_validate(options)
-        self._http = RestrictedHttpClient(settings.stage_hosts)
+        self._http = RestrictedHttpClient(settings.stage_hosts, is_trusted=True, has_credentials=True)
         if any(url and _ID_PLACEHOLDER not in url for url in (parsed.poll, parsed.cancel)):
             raise ValueError(f"the poll and cancel URLs must contain {_ID_PLACEHOLDER}, the placeholder for the job ID")
         if parsed.cancel and not parsed.poll:

@@ -23,6 +23,7 @@ from lightkube import ConfigError, KubeConfig, SingleConfig
 from lightkube.config.client_adapter import ConnectionParams
 from lightkube.config.models import NameValue, User
 
+from warrener.config.proxies import Proxy, find_proxy
 from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
 from warrener_plugins.kubernetes.manifests import Manifest
 
@@ -92,6 +93,7 @@ class KubernetesApi:
         self.context = self._config.context_name if self.kubeconfig else ""
         self.namespace = namespace or self._config.namespace
         self._client: httpx2.AsyncClient | None = None
+        self._proxy: Proxy | None = None
         self._old_clients: list[httpx2.AsyncClient] = []
         self._reloaded_s = self._clock_offset_s = 0.0
         self._semaphore = asyncio.Semaphore(_MAX_CONCURRENT_REQUESTS)
@@ -170,7 +172,7 @@ class KubernetesApi:
             raise KubernetesError(f"cannot get credentials for {self.server}: {error}; {_LOGIN_ADVICE}") from error
         except (httpx2.HTTPError, OSError, ValueError) as error:
             self._reload()
-            reason = explain_connection_error(describe_error(error))
+            reason = self._proxy.explain(error) if self._proxy else explain_connection_error(describe_error(error))
             raise KubernetesError(f"the Kubernetes API at {self.server} cannot be reached: {reason}") from error
 
     async def close(self) -> None:
@@ -183,7 +185,13 @@ class KubernetesApi:
         if self._client is None:
             # Each running job has a connection for its log, and these must not make other requests wait.
             limits = httpx2.Limits(max_connections=None, max_keepalive_connections=None)
-            self._client = httpx2.AsyncClient(**ConnectionParams().httpx_params(self._config), limits=limits)
+            options = ConnectionParams().httpx_params(self._config)
+            options["trust_env"] = False
+            proxy = find_proxy(self.server, has_credentials=True)
+            if proxy is not None:
+                options["proxy"] = httpx2.Proxy(proxy.url, headers=proxy.headers)
+            self._proxy = proxy
+            self._client = httpx2.AsyncClient(**options, limits=limits)
         return self._client
 
     def _convert_error(self, response: httpx2.Response) -> KubernetesError:

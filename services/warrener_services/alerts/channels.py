@@ -67,13 +67,15 @@ class WebhookSender:
         """
         import httpx
 
+        from warrener.config.http_clients import create_http_client
+
         url = self._urls.get(name)
         if url is None:
             return NotificationSendResult("rejected", f"{name}: this webhook is no longer configured")
         raw = dump_json(body).encode()
         try:
             headers = {"Content-Type": "application/json", **self._build_signature_headers(raw)}
-            async with httpx.AsyncClient(verify=self._get_tls(), timeout=_TIMEOUT_S, trust_env=False) as client:
+            async with create_http_client(self._get_tls(), _TIMEOUT_S) as client:
                 response = await client.post(url, content=raw, headers=headers)
         except (httpx.HTTPError, httpx.InvalidURL, InvalidSettingsError) as error:
             reason = redact_secrets(to_single_line(str(error).replace(url, name) or type(error).__name__, 200))
@@ -89,6 +91,8 @@ class WebhookSender:
         """
         import httpx
 
+        from warrener.config.http_clients import create_http_client
+
         name = describe_webhook(recipient)
         try:
             url = parse_url(await asyncio.to_thread(resolve_webhook, recipient, self._settings.secrets_dir, project))
@@ -101,7 +105,7 @@ class WebhookSender:
         try:
             async with (
                 asyncio.timeout(_TIMEOUT_S),
-                httpx.AsyncClient(verify=self._get_tls(), timeout=_TIMEOUT_S, trust_env=False) as client,
+                create_http_client(self._get_tls(), _TIMEOUT_S) as client,
             ):
                 headers, raw = {"Content-Type": "application/json"}, dump_json(body).encode()
                 sending = send_checked(client, "POST", url, allowed, self._resolver, body=raw, headers=headers)

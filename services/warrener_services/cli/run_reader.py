@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any, Self
 
 from warrener.client.blocking import BlockingWrapper, blocking
-from warrener.client.connection import BlockingGatewayConnection
+from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.endpoints.run_queries import RunQueryApi
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.responses import OVERLOAD_TIMEOUT_S

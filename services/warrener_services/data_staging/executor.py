@@ -48,7 +48,7 @@ from warrener.fs.threads import run_in_thread
 from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
-from warrener.ssh.connections import LoginRequiredError
+from warrener.ssh.connections import LoginRequiredError, uses_own_credentials
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
@@ -165,7 +165,7 @@ class StageExecutor:
     def __init__(self, transfers: TransferRegistry, stores: SiteFiles | None = None) -> None:
         self._stores = stores
         self._transfers, self._settings = transfers, transfers.context.settings
-        self._http = RestrictedHttpClient(self._settings.stage_hosts)
+        self._http = RestrictedHttpClient(self._settings.stage_hosts, is_trusted=uses_own_credentials(self._settings))
         self._download_locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:

@@ -305,7 +305,7 @@ def test_client_commands_do_not_import_server_modules(terminal: Terminal) -> Non
         done = terminal.run(*args, PYTHONPROFILEIMPORTTIME="1")
         assert done.returncode == 0, done.stderr
         loaded = set(re.findall(r"\| +([\w.]+)$", done.stderr, re.MULTILINE))
-        assert "warrener.client.transport" in loaded
+        assert "warrener.client.blocking_connection" in loaded
         assert not loaded & HEAVY, args
 
 
@@ -319,7 +319,7 @@ def test_commands_that_only_read_import_little(terminal: Terminal) -> None:
         assert done.returncode == 0, done.stderr
         loaded = set(re.findall(r"\| +([\w.]+)$", done.stderr, re.MULTILINE))
         assert not loaded & {"asyncio", "httpx", "yaml", "jinja2", "structlog"}, command
-        assert sum(name.startswith("warrener") for name in loaded) <= 60, command
+        assert sum(name.startswith("warrener") for name in loaded) <= 61, command
 
 
 def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:

@@ -14,7 +14,7 @@ from warrener.api.runs import RunRequest, RunView
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import get_control_queue
 from warrener.client.async_client import AsyncClient
-from warrener.client.connection import BlockingGatewayConnection
+from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, GatewayUnavailableError, InvalidWorkflowError, NotFoundError
 from warrener.db.base import Store

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from warrener.client.async_client import AsyncClient
-from warrener.client.connection import BlockingGatewayConnection
+from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.endpoints.runs import AsyncRun
+from warrener.client.responses import HttpResponse
 from warrener.client.sync_client import Client, Run
-from warrener.client.transport import BlockingHttpTransport, HttpResponse
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError
 
 RUN = "0123456789abcdef"
@@ -34,7 +34,7 @@ class FakeGateway:
     def reply(self, *bodies: Any) -> None:
         self.responses += [HttpResponse(200, json.dumps(body).encode()) for body in bodies]
 
-    def __call__(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+    async def __call__(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
         self.requests.append((target, body))
         if self.responses:
             return self.responses.pop(0)
@@ -44,7 +44,7 @@ class FakeGateway:
 @pytest.fixture
 def gateway(monkeypatch: pytest.MonkeyPatch) -> FakeGateway:
     gateway = FakeGateway()
-    monkeypatch.setattr(BlockingHttpTransport, "request", gateway)
+    monkeypatch.setattr(BlockingGatewayConnection, "request", gateway)
     monkeypatch.setattr("warrener.client.responses.FIRST_DELAY_S", 0)
     return gateway
 

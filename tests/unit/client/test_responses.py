@@ -20,9 +20,9 @@ from warrener.client import gateway_address, requests, responses
 from warrener.client.async_client import AsyncClient
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
+from warrener.client.responses import ConnectError, HttpResponse
 from warrener.client.state_directory import SERVER_LOCK, ServerRecord
 from warrener.client.sync_client import Client
-from warrener.client.transport import ConnectError, HttpResponse
 from warrener.core.errors import (
     ConflictError,
     GatewayUnavailableError,
@@ -232,7 +232,7 @@ def test_gateway_address_is_read_from_environment(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("WARRENER_GATEWAY", "http://127.0.0.1:8080/")
     monkeypatch.setenv("WARRENER_TOKEN", "secret")
     at = gateway_address.resolve_gateway_address(None, None)
-    assert (at.base_url, at.socket, at.headers) == ("http://127.0.0.1:8080", None, {"Authorization": "Bearer secret"})
+    assert (at.base_url, at.socket, at.token) == ("http://127.0.0.1:8080", None, "secret")
     assert gateway_address.resolve_gateway_address("unix:/tmp/x.sock", "").socket == "/tmp/x.sock"
     with pytest.raises(InvalidRequestError, match=r"not a valid gateway address \(got 'gateway:80'\)"):
         gateway_address.resolve_gateway_address("gateway:80", None)

@@ -44,8 +44,8 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
     ("service", "max_own_modules"),
     [
         ("gateway", 353),
-        ("scheduler", 412),
-        ("gossip", 286),
+        ("scheduler", 413),
+        ("gossip", 287),
         ("job_submission", 234),
         ("env_setup", 170),
         ("data_staging", 206),

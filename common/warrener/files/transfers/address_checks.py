@@ -67,6 +67,16 @@ async def resolve_host(host: str, port: int) -> list[str]:
     return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 
 
+def is_allowed_host(host: str, port: int, allowed: frozenset[str]) -> bool:
+    """Return whether `allowed` lists a host, as `host` or `host:port`, so that it may have any address."""
+    name = _format_host(host).lower()
+    return name in allowed or f"{name}:{port}" in allowed
+
+
+def _format_host(host: str) -> str:
+    return f"[{host}]" if ":" in host else host
+
+
 async def resolve_allowed_addresses(
     host: str, port: int, allowed: frozenset[str], resolver: Resolver = resolve_host
 ) -> Sequence[str]:
@@ -89,14 +99,13 @@ async def resolve_allowed_addresses(
         ) from error
     except UnicodeError as error:  # A label of the name is empty or longer than 63 characters.
         raise TaskFailedError(FailureCause.REJECTED, f"{host[:100]!r} is not a valid host name") from error
-    display_host = f"[{host}]" if ":" in host else host
-    if display_host.lower() in allowed or f"{display_host.lower()}:{port}" in allowed:
+    if is_allowed_host(host, port, allowed):
         return addresses
     for address in addresses:
         if not is_public(ip_address(address.partition("%")[0])):
             raise TaskFailedError(
                 FailureCause.REJECTED,
-                f"{display_host}:{port} has the address {address}, which is not public, and staging only "
+                f"{_format_host(host)}:{port} has the address {address}, which is not public, and staging only "
                 "connects to public addresses; an operator can allow this host in WARRENER_STAGE_HOSTS",
             )
     return addresses

@@ -4,8 +4,8 @@
 same functions.
 
 Up to five redirects are followed. The address of each one is checked again, and a redirect from HTTPS to HTTP is
-rejected. Proxy settings from the environment are ignored, because a proxy would resolve the name again without the
-check.
+rejected. A proxy would resolve the name again, without the check. It is therefore used only for the hosts that may have
+any address, and for trusted URLs: those from an administrator, or from the only user of a personal server.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from contextlib import aclosing
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
+from warrener.config.proxies import DEFAULT_PORTS, find_proxy
 from warrener.core.errors import (
     FailureCause,
     TargetDownError,
@@ -24,13 +25,12 @@ from warrener.core.errors import (
     describe_error,
     explain_connection_error,
 )
-from warrener.files.transfers.address_checks import Resolver, resolve_allowed_addresses, resolve_host
+from warrener.files.transfers.address_checks import Resolver, is_allowed_host, resolve_allowed_addresses, resolve_host
 
 if TYPE_CHECKING:
     import httpx
 
 MAX_REDIRECTS = 5
-DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
 async def send_checked(
@@ -42,30 +42,80 @@ async def send_checked(
     *,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
+    is_trusted: bool = False,
 ) -> httpx.Response:
-    """Send a request to each allowed address of its host until one connects, and return the open response."""
+    """Send a request through its proxy if that is allowed, or else to a checked address. Return the open response.
+
+    Args:
+        client: A client from `create_http_client`.
+        method: The HTTP method.
+        url: The URL, from `parse_url`.
+        allowed: The hosts that may have private addresses.
+        resolve: The function that resolves host names.
+        body: The body of the request.
+        headers: Additional headers.
+        is_trusted: Whether the author of the URL may reach everything that the proxy can reach.
+
+    Raises:
+        TaskFailedError: If the host cannot be resolved, or is not allowed.
+        httpx.HTTPError: If the request fails.
+    """
     import httpx
 
-    last_error: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
     request_headers = {
         **(headers or {}),
         "Host": url.netloc.decode(),
         "Accept-Encoding": "identity",
         "User-Agent": "warrener",
     }
-    for address in await resolve_allowed_addresses(url.host, url.port or DEFAULT_PORTS[url.scheme], allowed, resolve):
-        request = client.build_request(
-            method,
-            url.copy_with(host=address),
-            content=body,
-            headers=request_headers,
-            extensions={"sni_hostname": url.host},
-        )
+    request = client.build_request(method, url, content=body, headers=request_headers)
+    if _uses_proxy(url, allowed, is_trusted=is_trusted):
+        return await client.send(request, stream=True, follow_redirects=False)
+    hint = "; the proxy is used only for the hosts in WARRENER_STAGE_HOSTS" if _has_proxy(url) else ""
+    try:
+        addresses = await resolve_allowed_addresses(url.host, _get_port(url), allowed, resolve)
+        return await _send_directly(client, request, addresses)
+    except TaskFailedError as error:
+        if error.cause is FailureCause.REJECTED or not hint:
+            raise
+        raise TaskFailedError(error.cause, f"{error}{hint}") from error
+    except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+        if not hint:
+            raise
+        raise httpx.ConnectError(explain_connection_error(describe_error(error)) + hint) from error
+
+
+async def _send_directly(client: httpx.AsyncClient, request: httpx.Request, addresses: Iterable[str]) -> httpx.Response:
+    """Send a request to each of its host's addresses until one connects."""
+    import httpx
+
+    from warrener.config.http_clients import DIRECT_EXTENSION
+
+    url = request.url
+    request.extensions.update({"sni_hostname": url.host, DIRECT_EXTENSION: True})
+    last_error: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
+    for address in addresses:
+        request.url = url.copy_with(host=address)
         try:
             return await client.send(request, stream=True, follow_redirects=False)
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             last_error = error
     raise last_error
+
+
+def _uses_proxy(url: httpx.URL, allowed: frozenset[str], *, is_trusted: bool) -> bool:
+    return _has_proxy(url) and (is_trusted or is_allowed_host(url.host, _get_port(url), allowed))
+
+
+def _has_proxy(url: httpx.URL) -> bool:
+    try:
+        return find_proxy(str(url), has_credentials=False) is not None
+    except ConnectionError:  # The client reports an invalid proxy if it has to use it.
+        return True
+
+
+def _get_port(url: httpx.URL) -> int:
+    return url.port or DEFAULT_PORTS[url.scheme]
 
 
 def redact_url(url: httpx.URL) -> str:
@@ -140,16 +190,22 @@ class HttpResponse(NamedTuple):
 class RestrictedHttpClient:
     """An HTTP client for user-supplied URLs, which connects only to public addresses and allowed hosts.
 
-    `allowed` lists the hosts that may have private addresses, in the format of `WARRENER_STAGE_HOSTS`.
+    Args:
+        allowed: The hosts that may have private addresses, in the format of `WARRENER_STAGE_HOSTS`.
+        is_trusted: Whether the authors of the URLs may reach everything that a proxy can reach.
+        has_credentials: Whether the requests may carry credentials, which a proxy must not see.
     """
 
-    def __init__(self, allowed: Iterable[str] = ()) -> None:
+    def __init__(self, allowed: Iterable[str] = (), *, is_trusted: bool = False, has_credentials: bool = False) -> None:
         self.allowed = frozenset(host.lower() for host in allowed)
+        self._is_trusted = is_trusted
+        self._has_credentials = has_credentials
 
     async def check_url(self, address: str) -> None:
         """Raise `TaskFailedError` if a URL is invalid, or if its host is not allowed or cannot be resolved."""
         url = parse_url(address)
-        await resolve_allowed_addresses(url.host, url.port or DEFAULT_PORTS[url.scheme], self.allowed)
+        if not _uses_proxy(url, self.allowed, is_trusted=self._is_trusted):
+            await resolve_allowed_addresses(url.host, _get_port(url), self.allowed)
 
     async def request(
         self,
@@ -170,16 +226,25 @@ class RestrictedHttpClient:
         """
         import httpx
 
+        from warrener.config.http_clients import create_http_client
+
         url = current_url = parse_url(address)
         try:
             async with (
                 asyncio.timeout(REQUEST_TIMEOUT_S),
-                httpx.AsyncClient(verify=self._tls, timeout=REQUEST_TIMEOUT_S, trust_env=False) as client,
+                create_http_client(self._tls, REQUEST_TIMEOUT_S, has_credentials=self._has_credentials) as client,
             ):
                 for _ in range(MAX_REDIRECTS + 1):
-                    async with aclosing(
-                        await send_checked(client, method, current_url, self.allowed, body=body, headers=headers)
-                    ) as response:
+                    sending = send_checked(
+                        client,
+                        method,
+                        current_url,
+                        self.allowed,
+                        body=body,
+                        headers=headers,
+                        is_trusted=self._is_trusted,
+                    )
+                    async with aclosing(await sending) as response:
                         if not response.has_redirect_location or method != "GET" or headers:
                             return await _read_response(response, max_bytes)
                         current_url = get_redirect_url(response, current_url, url)

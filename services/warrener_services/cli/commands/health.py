@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.durations import format_duration
-from warrener.core.errors import InvalidRequestError, UnavailableError
+from warrener.core.errors import PROXY_ERROR_MARKER, InvalidRequestError, UnavailableError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import now, print_json, print_table, render_state
 from warrener_services.cli.local_settings import read_settings
@@ -43,7 +43,9 @@ def health(
     as_json: JsonOption = False,
 ) -> None:
     """Show the health of the services on this host."""
-    results = [(endpoint, _fetch_health(endpoint, live=live)) for endpoint in _list_endpoints(address)]
+    import asyncio
+
+    results = [(endpoint, asyncio.run(_fetch_health(endpoint, live=live))) for endpoint in _list_endpoints(address)]
     if not results:
         from warrener.config.settings import Settings
 
@@ -73,7 +75,7 @@ def _list_endpoints(address: str | None) -> list[str]:
     return [f"unix:{path}" for path in sorted(settings.health_dir.absolute().glob("*.sock"))]
 
 
-def _fetch_health(endpoint: str, *, live: bool) -> HealthReport | str:
+async def _fetch_health(endpoint: str, *, live: bool) -> HealthReport | str:
     """Return a service's health report, or an error message if the request fails.
 
     With `live`, only check that the service responds, and return an empty string if it does.
@@ -81,19 +83,25 @@ def _fetch_health(endpoint: str, *, live: bool) -> HealthReport | str:
     import httpx
     from pydantic import ValidationError
 
+    from warrener.config.http_clients import create_http_client
+    from warrener.config.transport_security import create_https_context
     from warrener.runtime.health import HealthReport
 
     socket = endpoint.removeprefix("unix:") if endpoint.startswith("unix:") else None
     base = "http://warrener" if socket else endpoint.rstrip("/")
+    tls = create_https_context() if base.startswith("https://") else None
     try:
-        transport = httpx.HTTPTransport(verify=base.startswith("https://"), uds=socket)
-        with httpx.Client(transport=transport, timeout=_TIMEOUT_S) as client:
-            response = client.get(base + ("/live" if live else "/health"))
+        async with create_http_client(tls, _TIMEOUT_S, socket=socket) as client:
+            response = await client.get(base + ("/live" if live else "/health"))
         if live and response.status_code == httpx.codes.OK:
             return ""
         return HealthReport.model_validate_json(response.content)
-    except (httpx.ConnectError, FileNotFoundError):
-        return "nothing is listening: the service was stopped or killed"
+    except httpx.ConnectError as error:
+        return (
+            str(error)
+            if PROXY_ERROR_MARKER in str(error)
+            else "nothing is listening: the service was stopped or killed"
+        )
     except httpx.TimeoutException:
         return f"no response within {_TIMEOUT_S:g} s"
     except (httpx.HTTPError, OSError) as error:

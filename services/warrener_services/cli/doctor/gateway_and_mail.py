@@ -17,6 +17,7 @@ from warrener.api.admin import GatewayHealthView
 from warrener.client.async_client import AsyncClient
 from warrener.client.gateway_address import build_gateway_address
 from warrener.client.state_directory import STATE_DIR_NAME, read_record
+from warrener.config.http_clients import create_http_client
 from warrener.config.settings import Settings
 from warrener.config.transport_security import create_https_context
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
@@ -153,7 +154,8 @@ async def check_public_url(settings: Settings) -> list[DoctorFinding]:
 async def _check_login(base_url: str) -> list[DoctorFinding]:
     """Start to log in as a browser would. No credentials are sent, because the address may be a stranger's."""
     url, headers = f"{base_url}/login", {"Accept": "text/html", "Sec-Fetch-Mode": "navigate"}
-    async with httpx.AsyncClient(verify=create_https_context(), timeout=_UI_TIMEOUT_S, headers=headers) as client:
+    async with create_http_client(create_https_context(), _UI_TIMEOUT_S) as client:
+        client.headers.update(headers)
         try:
             response = await client.get(url)
         except (httpx.HTTPError, httpx.InvalidURL) as error:

@@ -15,10 +15,12 @@ from typing import Self, TypeVar
 
 import httpx
 
+from warrener.config.http_clients import create_http_client
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
 from warrener.files.transfers.address_checks import Resolver, resolve_host
 from warrener.files.transfers.base import Transfer, TransferContext, TransferSourceFile
 from warrener.files.transfers.http import MAX_REDIRECTS, get_redirect_url, parse_url, redact_url, send_checked
+from warrener.ssh.connections import uses_own_credentials
 
 T = TypeVar("T")
 
@@ -35,6 +37,7 @@ class HttpTransfer(Transfer):
         chunk_timeout: The timeout for receiving 1 MiB, which stops a server that sends data very slowly. The default
             requires about 1 kB/s, which even slow links reach.
         resolve: The function that resolves host names.
+        is_trusted: Whether the authors of the URLs may reach everything that a proxy can reach.
     """
 
     def __init__(
@@ -45,16 +48,18 @@ class HttpTransfer(Transfer):
         timeout: timedelta = timedelta(seconds=60),
         chunk_timeout: timedelta = timedelta(seconds=1000),
         resolve: Resolver = resolve_host,
+        is_trusted: bool = False,
     ) -> None:
         self._allowed = frozenset(host.lower() for host in allowed)
         self._limit_bytes = limit_bytes
         self._timeout_s = timeout.total_seconds()
         self._chunk_timeout_s = chunk_timeout.total_seconds()
         self._resolve = resolve
+        self._is_trusted = is_trusted
 
     @classmethod
     def from_context(cls, context: TransferContext) -> Self:
-        return cls(context.settings.stage_hosts)
+        return cls(context.settings.stage_hosts, is_trusted=uses_own_credentials(context.settings))
 
     @asynccontextmanager
     async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
@@ -72,12 +77,13 @@ class HttpTransfer(Transfer):
     async def _open_response(self, url: httpx.URL) -> AsyncIterator[httpx.Response]:
         """Follow any redirects, and yield the open response that contains the file."""
         timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
-        async with httpx.AsyncClient(verify=ssl.create_default_context(), timeout=timeout, trust_env=False) as client:
+        async with create_http_client(ssl.create_default_context(), timeout) as client:
             current_url = url
             for _ in range(MAX_REDIRECTS + 1):
-                response = await self._await_with_timeout(
-                    send_checked(client, "GET", current_url, self._allowed, self._resolve), url
+                request = send_checked(
+                    client, "GET", current_url, self._allowed, self._resolve, is_trusted=self._is_trusted
                 )
+                response = await self._await_with_timeout(request, url)
                 try:
                     if response.status_code == httpx.codes.OK:
                         yield response

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urlsplit
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 _MANIFEST_TYPES = (
     "application/vnd.oci.image.index.v1+json",
@@ -81,7 +81,9 @@ def _send(method: str, url: str, authorization: str) -> Any:
     request = Request(url, headers={"Accept": ", ".join(_MANIFEST_TYPES)}, method=method)  # noqa: S310 - always HTTP(S)
     if authorization:
         request.add_unredirected_header("Authorization", authorization)
-    return urlopen(request, timeout=_TIMEOUT_S)  # noqa: S310
+    # Plain HTTP is used only on this host, and a proxy could read its login.
+    proxies: dict[str, str] | None = None if url.startswith("https:") else {}
+    return build_opener(ProxyHandler(proxies)).open(request, timeout=_TIMEOUT_S)
 
 
 if __name__ == "__main__":

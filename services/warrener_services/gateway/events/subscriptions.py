@@ -155,7 +155,7 @@ _MAX_BACKOFF_S = 30
 
 async def push_forever(gateway: GatewayContext, name: str) -> None:
     """Keep sending a subscription's events to its webhook or AMQP queue, until cancelled."""
-    http = RestrictedHttpClient(gateway.hosts)
+    http = RestrictedHttpClient(gateway.hosts, is_trusted=gateway.is_single_user)
     while True:
         try:
             await asyncio.sleep(await push_page(gateway, http, name))

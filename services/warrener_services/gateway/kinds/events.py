@@ -215,7 +215,8 @@ async def _check_webhooks(request: KindRequest, section: str, rules: Mapping[str
             if rule.get("secret"):
                 await load_webhook_signer(request.gateway, request.project, rule["secret"])
             if rule.get("webhook"):
-                await RestrictedHttpClient(request.gateway.hosts).check_url(rule["webhook"])
+                http = RestrictedHttpClient(request.gateway.hosts, is_trusted=request.gateway.is_single_user)
+                await http.check_url(rule["webhook"])
         except (InvalidRequestError, TaskFailedError) as error:
             field = "webhook" if isinstance(error, TaskFailedError) else "secret"
             problems.append(ValidationProblem((section, name, field), str(error)))

@@ -24,6 +24,7 @@ from joserfc.jwk import KeySet, KeySetSerialization
 from joserfc.jws import JWSRegistry
 from pydantic import BaseModel, ValidationError
 
+from warrener.config.http_clients import create_http_client
 from warrener.config.settings import GatewaySettings
 from warrener.config.transport_security import TransportSecurity, create_https_context, get_transport_security
 from warrener.core.errors import describe_error
@@ -178,7 +179,7 @@ class OidcProvider:
             async with (
                 self._requests,
                 asyncio.timeout(_TIMEOUT_S),
-                httpx.AsyncClient(verify=self._tls, timeout=_TIMEOUT_S) as http,
+                create_http_client(self._tls, _TIMEOUT_S, has_credentials=True) as http,
             ):
                 response = await http.request(method, url, **options)
         except (httpx.HTTPError, httpx.InvalidURL, TimeoutError) as error:

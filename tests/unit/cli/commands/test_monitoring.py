@@ -13,7 +13,7 @@ from rich.cells import cell_len
 from typer.testing import CliRunner
 
 from warrener.api.runs import RunPage
-from warrener.client.connection import BlockingGatewayConnection
+from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.__main__ import app
 from warrener_services.cli.options import parse_past_time

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from typer.testing import CliRunner
 
-from warrener.client.connection import BlockingGatewayConnection
+from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.requests import HttpRequest
 from warrener_services.cli.__main__ import app
 
