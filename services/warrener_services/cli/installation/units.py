@@ -85,7 +85,10 @@ Persistent=true
 [Install]
 WantedBy=timers.target
 """
+# The gateway has no timeouts for slow clients. nginx passes on only complete requests, and buffers the responses.
 _NGINX = """\
+limit_conn_zone $binary_remote_addr zone=warrener:1m;
+
 server {{
     listen {port} ssl http2;
     server_name {url.hostname};
@@ -93,10 +96,18 @@ server {{
     ssl_certificate {tls}/certificate;
     ssl_certificate_key {tls}/key;
 
+    client_header_timeout 10s;
+    client_body_timeout 10s;
+    send_timeout 30s;
+    keepalive_timeout 30s;
+    limit_conn warrener 300;
+    limit_conn_status 429;
+
     location {url.path}/ {{
         proxy_pass {gateway};
         proxy_http_version 1.1;
         proxy_set_header Host $http_host;
+        proxy_read_timeout 600s;
         client_max_body_size 65m;
     }}
 }}
