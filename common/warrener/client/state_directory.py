@@ -157,7 +157,7 @@ class ControlConnection:
     def send(self, **message: Any) -> None:
         """Send a message. If the other end has gone, the next `receive` reports that."""
         with suppress(OSError):
-            self.socket.sendall(json.dumps(message).encode() + b"\n", system.MSG_NOSIGNAL)
+            system.send_without_signal(self.socket, json.dumps(message).encode() + b"\n")
 
     def receive(self, flags: int = 0) -> list[dict[str, Any]] | None:
         """Wait for data, and return the messages that it completes, or `None` if the other end has gone."""

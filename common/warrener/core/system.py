@@ -14,7 +14,6 @@ on Linux only those parts of the standard library that load quickly.
 
 from __future__ import annotations
 
-import _socket
 import _thread
 import ctypes
 import fcntl
@@ -28,6 +27,7 @@ import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable
     from typing import Literal, TypeVar
 
@@ -52,7 +52,6 @@ if _IS_PORTABLE:
 
 O_SEARCH: int = os.O_RDONLY if _IS_PORTABLE else os.O_PATH
 """The flag that opens a directory only to refer to it. On Linux, that needs no permission to read it."""
-MSG_NOSIGNAL: int = getattr(_socket, "MSG_NOSIGNAL", 0)
 MAX_SOCKET_PATH_BYTES = 103 if _IS_PORTABLE else 107
 MAX_OPEN_FILES = 10_240 if _IS_PORTABLE else 65_536
 """A server's soft limit. Jobs inherit it, and some close every possible descriptor. macOS may refuse a higher one."""
@@ -144,7 +143,7 @@ def get_host_name() -> str:
     if sys.platform == "darwin" and not _host_names:
         done = subprocess.run(["/usr/sbin/scutil", "--get", "LocalHostName"], capture_output=True, check=False)
         _host_names.append("" if done.returncode else os.fsdecode(done.stdout).strip())
-    return (_host_names[0] if _host_names else "") or _socket.gethostname()
+    return (_host_names[0] if _host_names else "") or os.uname().nodename
 
 
 def has_display() -> bool:
@@ -697,13 +696,22 @@ def watch_opening(paths: list[bytes]) -> int | None:
     return events if max(_LIBC.inotify_add_watch(events, path, _IN_OPEN) for path in paths) >= 0 else None
 
 
-def get_peer_user(connection: _socket.socket) -> int:
+def send_without_signal(connection: socket.socket, data: bytes) -> None:
+    """Send all of some data. Where the system allows it, a closed peer causes no SIGPIPE."""
+    import socket
+
+    connection.sendall(data, getattr(socket, "MSG_NOSIGNAL", 0))
+
+
+def get_peer_user(connection: socket.socket) -> int:
     """Return the ID of the user at the other end of a Unix socket."""
     if sys.platform == "darwin":
         user, group = ctypes.c_uint32(), ctypes.c_uint32()
         _check_result(_LIBC.getpeereid(connection.fileno(), ctypes.byref(user), ctypes.byref(group)))
         return user.value
-    return int.from_bytes(connection.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)[4:8], sys.byteorder)
+    from socket import SO_PEERCRED, SOL_SOCKET
+
+    return int.from_bytes(connection.getsockopt(SOL_SOCKET, SO_PEERCRED, 12)[4:8], sys.byteorder)
 
 
 # These constants and structures are described in sock_diag(7).

@@ -14,9 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Any, cast
 
-from sqlalchemy import URL, Connection, Engine, create_engine
+from sqlalchemy import URL, Connection
 from sqlalchemy.exc import DisconnectionError
-from sqlalchemy.util import await_only, greenlet_spawn
 
 from warrener.db.change_writer import WRITE_WAL_RECORD, write_to_postgresql
 from warrener.db.changes import ChangeSet
@@ -26,6 +25,8 @@ from warrener.fs.threads import await_uninterruptibly
 from warrener.plugins import require_extra
 
 if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+
     from warrener.db.failover import PrimaryConnection
 
 _STATEMENT_TIMEOUT_S = 60.0
@@ -53,7 +54,8 @@ class _WriteOrderingConnection:
         self.dialect = connection.dialect
 
     def __getattr__(self, name: str) -> Any:
-        await_only(self._previous.wait())
+        adapter: Any = self._connection.connection.dbapi_connection
+        adapter.run_async(lambda _driver: self._previous.wait())
         return getattr(self._connection, name)
 
 
@@ -84,15 +86,15 @@ class PostgresqlDriver:
         async with AsyncExitStack() as stack:
             async with self._read_lock:
                 connection = await stack.enter_async_context(_connect(self._apply_engine))
-                result, changes = await _run_in_greenlet(read, _defer_connection(connection, previous))
+                result, changes = await connection.run_sync(lambda own: read(_defer_connection(own, previous)))
             if previous is not None:
                 await previous.wait()
-            await _run_in_greenlet(_write_changes, connection, changes)
+            await connection.run_sync(_write_changes, changes)
             return result
 
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         async with _connect(self._engine) as connection:
-            return await _run_in_greenlet(_run_in_transaction, connection, work, mode)
+            return await connection.run_sync(_run_in_transaction, work, mode)
 
     async def find_primary(self) -> URL:
         """Return the URL of the primary server, or raise `ConnectionError`."""
@@ -100,8 +102,8 @@ class PostgresqlDriver:
 
     async def close(self) -> None:
         await self._connector.close()
-        await _run_in_greenlet(self._engine.dispose)
-        await _run_in_greenlet(self._apply_engine.dispose)
+        await self._engine.dispose()
+        await self._apply_engine.dispose()
 
 
 def _run_in_transaction(connection: Connection, work: Callable[[Connection], T], mode: TransactionMode) -> T:
@@ -133,21 +135,13 @@ def _require_confirmed_commit(session: PrimaryConnection) -> None:
 
 
 @asynccontextmanager
-async def _connect(engine: Engine) -> AsyncIterator[Connection]:
-    connection = await _run_in_greenlet(engine.connect)
+async def _connect(engine: AsyncEngine) -> AsyncIterator[AsyncConnection]:
+    connection = await engine.connect()
     try:
         yield connection
     finally:
         # A cancelled caller may close the store next, so the connection must be back in the pool by then.
-        await await_uninterruptibly(asyncio.ensure_future(_run_in_greenlet(connection.close)))
-
-
-async def _run_in_greenlet(work: Callable[..., T], *arguments: Any) -> T:
-    """Run a synchronous function on the event loop's thread. Other tasks run while it waits for the database.
-
-    SQLAlchemy's `AsyncEngine` does the same, but it imports the entire ORM.
-    """
-    return await greenlet_spawn(work, *arguments, _require_await=False)
+        await await_uninterruptibly(asyncio.ensure_future(connection.close()))
 
 
 def _replace_if_closed(connection: Any, *_: object) -> None:
@@ -163,8 +157,10 @@ def _create_postgresql_engine(
     *,
     timeout_s: float,
     **options: Any,
-) -> Engine:
-    return create_engine(
+) -> AsyncEngine:
+    from sqlalchemy.ext.asyncio import create_async_engine  # It imports the entire ORM, which SQLite does not need.
+
+    return create_async_engine(
         "postgresql+asyncpg://",
         pool_size=connections,
         max_overflow=0,

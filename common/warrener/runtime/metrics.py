@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 import structlog
 
 if TYPE_CHECKING:
-    from prometheus_client.metrics_core import Metric as MetricFamily
+    from prometheus_client import Metric as MetricFamily
 
 log = structlog.get_logger(__name__)
 

@@ -10,10 +10,10 @@ copies its page. Code that runs in every job therefore avoids walking through la
 
 from __future__ import annotations
 
-import _io
 import atexit
 import gc
 import importlib
+import io
 import json
 import os
 import signal
@@ -27,6 +27,7 @@ from typing import Any
 # pathlib would be imported for every job.
 # ruff: noqa: PTH109, PTH110, PTH116, PTH120, PTH208
 
+_FILE_CLASSES = frozenset({io.IOBase, io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom})
 PRELOAD_VARIABLE = "WARRENER_PRELOAD"
 """Has a JSON list: the path of `fork_server.py`, the directory of the attempts, and the names of the modules."""
 _IDLE_TIMEOUT_S = 60.0
@@ -100,7 +101,7 @@ def _finalize() -> None:
     threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - `multiprocessing` does the same
     atexit._run_exitfuncs()  # noqa: SLF001
     for item in gc.get_objects():  # These are only the job's objects, because the others are frozen.
-        if issubclass(type(item), _io._IOBase):  # noqa: SLF001 - `io.IOBase` would ask all of its subclasses
+        if not _FILE_CLASSES.isdisjoint(type(item).__mro__):  # `isinstance` would ask all subclasses of `io.IOBase`.
             with suppress(Exception):
                 item.flush()
     for name in [*takewhile(__name__.__ne__, reversed(sys.modules))]:

@@ -24,22 +24,20 @@ A runner takes another attempt only if the last one cannot affect it. It exits i
 
 from __future__ import annotations
 
-import _socket
 import os
 import select
+import signal
+import socket
 import sys
 from contextlib import suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    import signal
     from collections.abc import Callable
 
     from warrener.core import system
     from warrener.targets import runner
 else:
-    import _signal as signal
-
     sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - pathlib is avoided, as in the runner
     import runner
     import system
@@ -51,16 +49,16 @@ IDLE_TIMEOUT_S = 10.0
 MAX_REUSABLE_SPEC_BYTES = 256 * 1024  # The kernel includes the runner's peak memory in that of every later command.
 
 
-def receive(sock: _socket.socket) -> tuple[bytes, int] | None:
+def receive(sock: socket.socket) -> tuple[bytes, int] | None:
     """Return the next message and the descriptor that came with it, or `None` if the worker has closed the socket."""
     try:
-        message, sent, _, _ = sock.recvmsg(MAX_PATH_BYTES, _socket.CMSG_SPACE(4))
+        message, sent, _, _ = sock.recvmsg(MAX_PATH_BYTES, socket.CMSG_SPACE(4))
     except ConnectionResetError:
         return None
     return (message, int.from_bytes(sent[0][2], sys.byteorder)) if message else None
 
 
-def serve(sock: _socket.socket, idle_timeout_s: float | None, is_current: Callable[[], bool]) -> None:
+def serve(sock: socket.socket, idle_timeout_s: float | None, is_current: Callable[[], bool]) -> None:
     """Fork a runner for each message, until the worker closes the socket. See `main` for the arguments."""
     while select.select([sock], [], [], idle_timeout_s)[0] and is_current() and (request := receive(sock)):
         _, worker_fd = request
@@ -80,12 +78,12 @@ def become_runner(worker_fd: int, is_current: Callable[[], bool]) -> None:
         os.set_inheritable(WORKER_FD, False)
         system.close_descriptors(WORKER_FD + 1)
         runner.redirect_to_null(0, 1, 2)
-        run_attempts(_socket.socket(fileno=WORKER_FD), is_current)
+        run_attempts(socket.socket(fileno=WORKER_FD), is_current)
     finally:
         os._exit(0)
 
 
-def run_attempts(worker: _socket.socket, is_current: Callable[[], bool]) -> None:
+def run_attempts(worker: socket.socket, is_current: Callable[[], bool]) -> None:
     """Run one attempt after another, for as long as this process can be reused."""
     wakeup, settings = runner.set_up_process(), system.read_inherited_settings()
     while (request := receive(worker)) and is_current() and (report := run_attempt(*request, wakeup)):
@@ -139,7 +137,7 @@ def main(attempts: str, idle_timeout_s: float | None = None, is_current: Callabl
     os.chdir("/")
     system.set_process_title(b"fork-server " + os.fsencode(attempts))
     signal.signal(signal.SIGCHLD, reap)
-    serve(_socket.socket(fileno=0), idle_timeout_s, is_current)
+    serve(socket.socket(fileno=0), idle_timeout_s, is_current)
 
 
 if __name__ == "__main__":

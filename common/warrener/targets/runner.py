@@ -59,15 +59,13 @@ from __future__ import annotations
 import os
 import resource
 import select
+import signal
 import sys
 import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    import signal
     from collections.abc import Callable
-else:
-    import _signal as signal  # `signal` creates enums for all signal numbers, which takes a third of the startup time.
 if TYPE_CHECKING or __package__:
     from warrener.core import system
 else:

@@ -10,18 +10,15 @@ from __future__ import annotations
 
 import os
 import select
+import signal
 import sys
 import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING or __package__:
-    import signal
-
     from warrener.core import system
     from warrener.targets import runner
 else:
-    import _signal as signal
-
     sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - pathlib is avoided, as in the runner
     import runner
     import system

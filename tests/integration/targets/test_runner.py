@@ -55,7 +55,6 @@ def test_runner_imports_only_fast_standard_library_modules():
     imported -= {"system", "warrener.core", "collections.abc"}  # The last one is only for the type checker.
     assert not hasattr(runner, "subprocess")  # It is imported only at the end of a Slurm job that has steps.
     assert imported - {"__future__", "signal", "subprocess"} == {
-        "_signal",
         "os",
         "resource",
         "select",

@@ -10,11 +10,11 @@ so a crash or a full disk leaves the database as it was.
 from __future__ import annotations
 
 from importlib.metadata import version
+from operator import methodcaller
 from pathlib import Path
 from typing import Any
 
 from sqlalchemy import Connection, inspect, text
-from sqlalchemy.util import await_only
 
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError
 from warrener.db.sqlite import copy_database, execute_script
@@ -125,9 +125,10 @@ def _upgrade_postgresql(connection: Connection, scripts: list[Path]) -> None:
     connection.exec_driver_sql("SET LOCAL lock_timeout = '30s'")
     # Without this, the server would keep running the script of a killed client, and hold its locks.
     connection.exec_driver_sql("SET LOCAL client_connection_check_interval = '1s'")
-    driver: Any = connection.connection.driver_connection  # SQLAlchemy accepts only one statement at a time.
+    adapter: Any = connection.connection.dbapi_connection  # SQLAlchemy accepts only one statement at a time.
     for script in scripts:
+        execute = methodcaller("execute", script.read_text(encoding="utf-8"), timeout=_SCRIPT_TIMEOUT_S)
         try:
-            await_only(driver.execute(script.read_text(encoding="utf-8"), timeout=_SCRIPT_TIMEOUT_S))
+            adapter.run_async(execute)
         except (InterfaceError, PostgresError) as error:
             raise StoreUnavailableError(f"{script.name}: {error}") from error
