@@ -236,10 +236,13 @@ def update_freshness(journal: EventJournal, old: DatasetRow, row: DatasetRow) ->
     """
     if (old.newest_at, old.fresh_s) == (row.newest_at, row.fresh_s):
         return row
-    if old.fresh_s is not None and old.due_at is None:
-        journal.add_alert(_build_stale_alert(row, "is no longer stale", resolved=True))
     since = row.newest_at or journal.now
-    return row._replace(due_at=None if row.fresh_s is None else since + timedelta(seconds=row.fresh_s))
+    due_at = None if row.fresh_s is None else since + timedelta(seconds=row.fresh_s)
+    if old.fresh_s is not None and old.due_at is None:
+        if due_at is not None and due_at <= journal.now:
+            return row._replace(due_at=None)  # It is still stale, and its alert stays open.
+        journal.add_alert(_build_stale_alert(row, "is no longer stale", resolved=True))
+    return row._replace(due_at=due_at)
 
 
 def alert_stale_datasets(journal: EventJournal, limit: int) -> None:

@@ -101,6 +101,8 @@ def _alert_broken_reserves(tick: Tick) -> None:
                         suggested_command="warrener admin get policy",
                     )
                 )
+        elif is_alerted and not state.peers.can_trust_silence(tick.now):  # Other schedulers may be using the slots.
+            broken[queue] = since, is_alerted
         elif is_alerted:
             tick.alert(
                 Alert(
@@ -170,6 +172,11 @@ def _iter_empty_nodes(workers: Iterable[WorkerRecord]) -> Iterator[PlacementNode
     return (build_empty_node(worker, worker.row.slots) for worker in workers)
 
 
+def _get_requirements(key: SchedulingKey) -> SchedulingKey:
+    """Return a key with only the fields that decide which workers match."""
+    return SchedulingKey(key.task_queue, site=key.site, need=key.need, requirements_digest=key.requirements_digest)
+
+
 def _alert_unmatched(tick: Tick) -> None:
     """Raise an alert for ready tasks that no known worker can run, and resolve it when that is no longer the case."""
     state, first_tasks = tick.state, dict[str, TaskRow]()
@@ -186,7 +193,9 @@ def _alert_unmatched(tick: Tick) -> None:
                 ),
                 row,
             )
-    before, state.queue_alerts.unmatched, budget = state.queue_alerts.unmatched, set(), WorkerMatchingBudget()
+    unmatched = state.queue_alerts.unmatched
+    budget = WorkerMatchingBudget()
+    resolved: list[str] = []
     for subject, row in islice(first_tasks.items(), _MAX_MATCH_CHECKS):
         workers = [
             entry for entry in state.fleet.list_known_for(row.project, row.task_queue) if row.site in ("", entry.site)
@@ -196,9 +205,10 @@ def _alert_unmatched(tick: Tick) -> None:
         is_described = workers and all(worker.has_attributes for worker in workers)
         matches = budget.has_match(entry, _iter_empty_nodes(workers)) if is_described else None
         reason = explain_no_match(entry, [*_iter_empty_nodes(workers)]) if matches is False else None
-        if reason or (matches is None and subject in before):
-            state.queue_alerts.unmatched.add(subject)
-        if reason and subject not in before:
+        if matches and subject in unmatched:
+            resolved.append(subject)
+        if reason and subject not in unmatched:
+            unmatched[subject] = _get_requirements(row.scheduling_key)
             text = f"no known worker can run {row.name} of {row.workflow}; the task is waiting for a matching worker"
             suggested_command = f"warrener why {row.run}"
             tick.alert(
@@ -211,7 +221,12 @@ def _alert_unmatched(tick: Tick) -> None:
                     owner=row.owner,
                 )
             )
-    for subject in sorted(before - state.queue_alerts.unmatched):
+    if absent := unmatched.keys() - first_tasks.keys():
+        # Such tasks may still be waiting, in a shard that another scheduler leads or has taken over.
+        waiting = {_get_requirements(key) for key in tick.tx.tasks.list_ready_queues(range(tick.config.shards))}
+        resolved += [subject for subject in absent if unmatched[subject] not in waiting]
+    for subject in sorted(resolved):
+        del unmatched[subject]
         tick.alert(
             Alert(
                 AlertKind.NO_MATCH,

@@ -33,6 +33,7 @@ class WaitChangeSet:
     def __init__(self, journal: EventJournal, stored: Iterable[TaskWaitRow]) -> None:
         self._journal, self._stored = journal, {wait.name: wait for wait in stored}
         self.current = dict(self._stored)
+        self._runs_with_ended_stuck_waits: set[RunId] = set()
         self._load(wait.leader for wait in self._stored.values() if wait.leader)
 
     def _load(self, names: Iterable[str]) -> None:
@@ -70,20 +71,24 @@ class WaitChangeSet:
         self._journal.cost += len(names) * (_COPY_COST + _CHARACTER_COST * len(leader.conditions + leader.progress))
 
     def close(self, wait: TaskWaitRow) -> None:
-        """Mark a task's wait as ended, and resolve any alert about it. The wait's row is kept as long as its run."""
+        """Mark a task's wait as ended. The wait's row is kept as long as its run."""
         self.current[wait.name] = wait._replace(is_open=False, due_at=None, interests="[]", is_stuck=False)
         if wait.is_stuck:
-            self._journal.add_alert(
-                Alert(AlertKind.WAIT_STUCK, wait.run, "The task is no longer waiting.", resolved=True)
-            )
+            self._runs_with_ended_stuck_waits.add(wait.run)
 
     def save(self) -> None:
+        """Store the changes, and resolve the alert of each run whose last long wait has ended."""
         rows, changed = self._journal.rows, [row for name, row in self.current.items() if row != self._stored.get(name)]
         old = _collect_interests(self._stored[row.name] for row in changed if row.name in self._stored)
         new = _collect_interests(changed)
         rows.waits.put(*changed)
         rows.interests.delete(old - new)
         rows.interests.put(*sorted(new - old), keep_existing=True)
+        for run in sorted(self._runs_with_ended_stuck_waits):
+            if not rows.waits.find(1, run=run, is_open=True, is_stuck=True):
+                self._journal.add_alert(
+                    Alert(AlertKind.WAIT_STUCK, run, "The task is no longer waiting.", resolved=True)
+                )
 
 
 def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[TaskWaitRow]:

@@ -161,7 +161,8 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
             NO_ATTEMPT, heartbeat.worker, heartbeat.instance_id
         )
     directories = fleet.get_observations(pool).site_directories
-    alert = directories.take_alert(heartbeat.site) if heartbeat.site_dir_id else None
+    trusts_silence = tick.state.peers.can_trust_silence(tick.now)
+    alert = directories.take_alert(heartbeat.site, trusts_silence=trusts_silence) if heartbeat.site_dir_id else None
     if alert is not None and (alert.resolved or tick.reserve_storage(pool, "alert")):
         tick.alert(alert)
     if fleet.restrictions.is_stale:

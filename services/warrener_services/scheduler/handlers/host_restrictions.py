@@ -54,7 +54,9 @@ def poll_host_restrictions(tick: Tick) -> None:
     for quarantine in [entry for entry in restrictions.quarantines.values() if entry.is_expired(tick.now)]:
         clear_quarantine(tick, quarantine.host)
     _alert_fleet_full(tick)
-    for name, duplicate in fleet.duplicates.take_resolved(tick.now):
+    for name, duplicate in fleet.duplicates.take_resolved(
+        tick.now, trusts_silence=tick.state.peers.can_trust_silence(tick.now)
+    ):
         if duplicate.is_alerted:
             text = f"the worker name {name} is unique again"
             tick.alert(Alert(AlertKind.WORKER_FLEET_ERROR, name, text, resolved=True))
@@ -69,6 +71,8 @@ def _alert_fleet_full(tick: Tick) -> None:
     fleet = tick.state.fleet
     rejected, fleet.rejected_count = fleet.rejected_count, 0
     if bool(rejected) == fleet.is_full_alerted or (fleet.is_full_alerted and fleet.list_full_pools()):
+        return
+    if not rejected and not tick.state.peers.can_trust_silence(tick.now):
         return
     fleet.is_full_alerted = bool(rejected)
     text = (

@@ -17,6 +17,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.pools import PoolQueue
 from warrener.messages.control import QueueDemand, SchedulerDemand
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.scheduling.dispatch_credit import UnreservedSlotShare, divide_slots, weight_demands
 
 PUBLISH_INTERVAL = timedelta(milliseconds=500)
@@ -89,6 +90,13 @@ class PeerSchedulerDemand:
         """
         since, last = self._echoes or (now, now)
         return last - since >= duration and now - last < ECHO_TIMEOUT
+
+    def can_trust_silence(self, now: datetime) -> bool:
+        """Return whether every running worker and scheduler has had time to be heard.
+
+        An alert whose resolution rests on the absence of messages must wait for this, after a start or a broker outage.
+        """
+        return self.is_broker_healthy(now, HEARTBEAT_OVERDUE_AFTER)
 
     def has_echoed_since(self, moment: datetime) -> bool:
         return self._echoes is not None and self._echoes[1] >= moment

@@ -446,8 +446,8 @@ def get_block_condition(ready_queue: ReadyQueue) -> str:
 class TaskQueueAlertState:
     """The state of the alerts about task queues, which `dispatch/periodic_checks.py` raises and resolves."""
 
-    unmatched: set[str] = field(default_factory=set)
-    """The subjects of the open alerts about requirements that no worker meets."""
+    unmatched: dict[str, SchedulingKey] = field(default_factory=dict)
+    """The requirements that no worker meets, by the subject of their open alert."""
     matched_at: datetime | None = None
     broken_reserves: dict[PoolQueue, tuple[datetime, bool]] = field(default_factory=dict)
     """For each violated reserve, when the violation began and whether an alert was raised."""

@@ -70,6 +70,15 @@ def test_unmet_requirement_raises_alert_and_matching_worker_gets_task_immediatel
     assert cluster.first_scheduler.alerts[-1].resolved
 
 
+def test_unmet_requirement_is_not_resolved_by_handing_its_shard_over(cluster: ClusterHarness) -> None:
+    cluster.submit(sleep_jobs(1, 1, requires="memory >= 64GiB"))
+    cluster.run_for(12)
+    cluster.first_scheduler.acquire_shards(only=())
+    for _ in range(3):
+        cluster.first_scheduler.advance(seconds=6)
+    assert [alert.resolved for alert in cluster.first_scheduler.alerts if alert.kind == AlertKind.NO_MATCH] == [False]
+
+
 def test_worker_gets_no_gpu_job_until_it_sends_requested_attributes(cluster: ClusterHarness) -> None:
     cluster.first_scheduler.crash()
     effects = cluster.first_scheduler.deliver(cluster.workers["cpu"].heartbeat(digest="unknown"))

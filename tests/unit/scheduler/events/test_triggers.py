@@ -219,6 +219,16 @@ def test_stale_dataset_raises_one_alert(events_harness: EventsHarness) -> None:
     assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False, True]
 
 
+def test_stale_alert_is_resolved_only_by_a_max_age_that_the_dataset_meets(events_harness: EventsHarness) -> None:
+    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "1h"}})
+    announce(events_harness, "a/1", interval_s=3 * 3600)
+    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "2h"}})
+    events_harness.advance_and_settle()
+    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False]
+    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "4h"}})
+    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False, True]
+
+
 @pytest.mark.parametrize("valid_days", [0, 1])
 def test_retracted_versions_do_not_keep_dataset_fresh(events_harness: EventsHarness, valid_days: int) -> None:
     events_harness.deploy_workflow("w", datasets={"a": {"max_age": "26h"}})

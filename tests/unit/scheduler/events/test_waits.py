@@ -29,6 +29,17 @@ def test_partition_window_is_satisfied_by_enough_usable_partitions(events_harnes
     assert [item["version"] for item in events_harness.last_dispatch().body["args"]["got"][0]] == [1, 2]
 
 
+def test_alert_about_long_waits_lasts_until_the_last_one_of_the_run_ends(events_harness: EventsHarness) -> None:
+    events_harness.start_run({name: call(awaits={"event": name, "timeout": "2h"}) for name in ("a", "b")})
+    events_harness.advance_and_settle(minutes=61)
+    events_harness.client.signal("a")
+    events_harness.settle()
+    assert [resolved for _, resolved in events_harness.list_alerts("wait-stuck")] == [False, False]
+    events_harness.client.signal("b")
+    events_harness.settle()
+    assert [resolved for _, resolved in events_harness.list_alerts("wait-stuck")] == [False, False, True]
+
+
 def test_dataset_retracted_during_wait_is_awaited_again(events_harness: EventsHarness) -> None:
     events_harness.client.announce("a")
     run = events_harness.start_run({"a": call(awaits=[{"dataset": "a"}, {"event": "go"}])})

@@ -196,7 +196,11 @@ class DuplicateWorkerDetector:
         names, self._pending_requests, self._requested_at = sorted(self._pending_requests), set(), now
         return names
 
-    def take_resolved(self, now: datetime) -> Iterator[tuple[WorkerName, DuplicateWorkerName]]:
-        """Remove and yield the names that only one instance has used for `DUPLICATE_EXPIRY`."""
-        for name in [name for name, duplicate in self._known.items() if now - duplicate.changed_at >= DUPLICATE_EXPIRY]:
-            yield name, self._known.pop(name)
+    def take_resolved(self, now: datetime, *, trusts_silence: bool) -> Iterator[tuple[WorkerName, DuplicateWorkerName]]:
+        """Remove and yield the names that only one instance has used for `DUPLICATE_EXPIRY`.
+
+        Without `trusts_silence`, the names with an open alert are kept.
+        """
+        for name, duplicate in list(self._known.items()):
+            if now - duplicate.changed_at >= DUPLICATE_EXPIRY and (trusts_silence or not duplicate.is_alerted):
+                yield name, self._known.pop(name)

@@ -76,12 +76,17 @@ class SiteDirectoryTracker:
     def _get_oldest_id(self, site: str) -> str:
         return min(self._seen.get(site, ("",)))
 
-    def take_alert(self, site: str) -> Alert | None:
-        """Return an alert, once per change, when a site turns out to have several directories or has only one again."""
+    def take_alert(self, site: str, *, trusts_silence: bool) -> Alert | None:
+        """Return an alert, once per change, when a site turns out to have several directories or has only one again.
+
+        Without `trusts_silence`, the workers of the other directories may only be unheard, so the alert stays open.
+        """
         directories = self._seen.get(site, {})
         if (len(directories) > 1) == (site in self._alerted):
             return None
         if site in self._alerted:
+            if not trusts_silence:
+                return None
             self._alerted.discard(site)
             return Alert(
                 AlertKind.SITE_SPLIT,

@@ -36,9 +36,11 @@ def test_newer_of_two_workers_with_same_name_is_evicted_and_alert_names_both(
     assert set(harness.evicted_instances) == {"b2"}
     harness.deliver(first.report(grant))
     assert harness.get_task(run).state is TaskState.SUCCEEDED
-    for _ in range(7):
+    harness.advance(minutes=2)  # The broker may have been down, so nothing is known.
+    assert not harness.alerts[-1].resolved
+    for _ in range(5):
         harness.deliver(first.heartbeat())
-        harness.advance(seconds=10)
+        harness.advance(seconds=5)
     assert harness.alerts[-1].resolved
 
 

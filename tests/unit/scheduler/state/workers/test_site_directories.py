@@ -92,6 +92,19 @@ def test_run_continues_when_its_directory_is_only_one_left(harness: SchedulerHar
     assert harness.get_run(run).state == "succeeded"
 
 
+def test_split_site_is_not_resolved_by_the_first_heartbeat_after_an_outage(harness: SchedulerHarness) -> None:
+    one = FakeWorker("one", TaskKind.JOB)
+    two = FakeWorker("two", TaskKind.JOB)
+    harness.deliver(one.heartbeat(site_dir_id="a1"), two.heartbeat(site_dir_id="b2"))
+    harness.advance(minutes=11)
+    harness.deliver(one.heartbeat(site_dir_id="a1"))
+    assert [alert.resolved for alert in harness.alerts if alert.kind == "site-split"] == [False]
+    for _ in range(5):
+        harness.advance(seconds=5)
+        harness.deliver(one.heartbeat(site_dir_id="a1"))
+    assert [alert.resolved for alert in harness.alerts if alert.kind == "site-split"] == [False, True]
+
+
 def test_hosts_that_share_directory_share_runs(harness: SchedulerHarness) -> None:
     one, two = (FakeWorker(name, TaskKind.JOB) for name in ("one", "two"))
     harness.workers.update({"one": one, "two": two})
