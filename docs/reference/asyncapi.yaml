@@ -1608,6 +1608,46 @@ components:
       - type
       title: DirectoryEntry
       type: object
+    DiskReport:
+      description: The size and the free space of a disk that a process writes to.
+      properties:
+        name:
+          maxLength: 255
+          title: Name
+          type: string
+        path:
+          maxLength: 255
+          title: Path
+          type: string
+        size_kib:
+          maximum: 9007199254740991
+          minimum: 0
+          title: Size Kib
+          type: integer
+        free_kib:
+          maximum: 9007199254740991
+          minimum: 0
+          title: Free Kib
+          type: integer
+        inodes:
+          default: 0
+          maximum: 9007199254740991
+          minimum: 0
+          title: Inodes
+          type: integer
+        free_inodes:
+          default: 0
+          maximum: 9007199254740991
+          minimum: 0
+          title: Free Inodes
+          type: integer
+      required:
+      - name
+      - path
+      - size_kib
+      - free_kib
+      title: DiskReport
+      type: object
     Dispatch:
       description: 'An instruction to a worker to run one attempt of a task.
 
@@ -2352,6 +2392,12 @@ components:
           - type: 'null'
           default: null
           title: Disk Free Mib
+        disks:
+          items:
+            $ref: '#/components/schemas/DiskReport'
+          maxItems: 4
+          title: Disks
+          type: array
         cached:
           additionalProperties:
             maximum: 3600000

@@ -6,7 +6,7 @@ import base64
 import hashlib
 import json
 from datetime import timedelta
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field, StringConstraints
 
@@ -171,6 +171,21 @@ class DeletedQueueNotice(MessageModel):
     ago_s: float = Field(ge=0, le=86_400, allow_inf_nan=False)
 
 
+class DiskReport(MessageModel):
+    """The size and the free space of a disk that a process writes to."""
+
+    MAX_COUNT: ClassVar[int] = 2**53 - 1
+    name: Annotated[ShortString, SanitizeForStorage]
+    """The name that all users of the disk give it, such as `/dev/sda1 on node3` or `nas:/export`."""
+    path: Annotated[ShortString, SanitizeForStorage]
+    """The directory on this disk to which the process writes."""
+    size_kib: int = Field(ge=0, le=MAX_COUNT)
+    free_kib: int = Field(ge=0, le=MAX_COUNT)
+    inodes: int = Field(default=0, ge=0, le=MAX_COUNT)
+    """The maximum number of files, or 0 if the file system has none."""
+    free_inodes: int = Field(default=0, ge=0, le=MAX_COUNT)
+
+
 class Heartbeat(MessageBody):
     """A worker's periodic message that it is alive and holds the listed attempts.
 
@@ -229,6 +244,8 @@ class Heartbeat(MessageBody):
     dedicated: list[Dedication] = Field(default_factory=list, max_length=MAX_DEDICATIONS)
     """The classes, owners or projects to which the worker is restricted. Such a worker consumes only its own queue."""
     disk_free_mib: int | None = Field(default=None, ge=0, le=2**44)
+    disks: list[DiskReport] = Field(default_factory=list, max_length=4)
+    """The disks of the worker's site and state directories. The schedulers raise an alert if one is nearly full."""
     cached: dict[CacheKey, Annotated[int, Field(ge=0, le=3_600_000)]] = Field(
         default_factory=dict, max_length=MAX_CACHED_ENTRIES
     )

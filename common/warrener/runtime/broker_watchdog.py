@@ -26,6 +26,7 @@ from warrener.core.concurrency import unwrap_single_error
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
 from warrener.membership.base import ClusterMembership
+from warrener.runtime.disks import report_service_disks
 from warrener.runtime.health import HealthCheck, HealthChecker, open_health_socket, serve_health
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.metrics import export_metrics
@@ -205,8 +206,9 @@ async def monitor_service(
     """Run the broker watchdog and the health endpoint of a service while the context is open.
 
     `name` is the prefix of the names of the service's own queues. The health of the service's dependencies is also
-    exported as metrics. A worker passes its inbox as `probe_route`. A process that only hosts workers, each with its
-    own watchdog, turns `sends_probes` off.
+    exported as metrics. A service that passes its `store` raises alerts about its disks, unless it is part of a local
+    server, whose workers report the same disks. A worker passes its inbox as `probe_route`. A process that only hosts
+    workers, each with its own watchdog, turns `sends_probes` off.
 
     Raises:
         InvalidSettingsError: If `WARRENER_HEALTH` cannot be used.
@@ -231,6 +233,9 @@ async def monitor_service(
                     background.append(tasks.create_task(serve_health(health, sock)))
                 if watchdog is not None:
                     background.append(tasks.create_task(_run_watchdog(watchdog, service, settings)))
+                if store is not None and not settings.has_memory_broker:
+                    directories = [settings.state, settings.archive_dir]
+                    background.append(tasks.create_task(report_service_disks(store, directories, settings.host)))
                 try:
                     yield
                 finally:

@@ -8,6 +8,9 @@ scheduler's `Tick.alert`. Other services send it as a message with `warrener.run
 Raising an alert that is already open only increments a count, so services need not remember their alerts. An alert with
 `resolved=True` closes the incident, and has no effect if none is open.
 
+An alert is resolved only on evidence that its cause has gone, such as a new measurement or a successful request.
+Unknown is not healthy: a restart, a lost connection, or silence while nobody was listening resolves nothing.
+
 To add a kind of alert, add one entry to `AlertKind` and one to `ALERT_KIND_INFO`.
 """
 
@@ -101,6 +104,10 @@ class AlertKind(StrEnum):
     BROKER_UNAVAILABLE = "broker-unavailable"  # Resolved when the broker is available again.
     STORE_UNAVAILABLE = "store-unavailable"  # Resolved when the database is available again.
     MEMBERSHIP_UNAVAILABLE = "gossip-unavailable"  # Resolved when the Serf agent is available again.
+    NO_SCHEDULER = "no-scheduler"  # No scheduler renews its shard leases. Resolved when one does.
+    DISK_LOW = "disk-low"  # A disk is nearly full. Resolved when it has clearly more space than the threshold.
+    # An owner has failed tasks, but no email address. Resolved when the owner confirms one.
+    OWNER_UNREACHABLE = "owner-unreachable"
     CLOCK_SKEW = "clock-skew"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
     # The token of an administrator or a service account expires soon. Resolved when it is replaced or revoked.
     TOKEN_EXPIRING = "token-expiring"  # noqa: S105
@@ -112,6 +119,9 @@ class AlertKind(StrEnum):
 
 OWNER_ALERT_KINDS = frozenset({AlertKind.RUN_ENDED, AlertKind.RUN_FAILED})
 """The kinds that notify a run's owner. They are resolved immediately, and a route must name them to match them."""
+
+TASK_FAILURE_KINDS = frozenset({AlertKind.TASK_FAILED, AlertKind.START_TIMEOUT, AlertKind.TASK_POISON})
+"""The kinds that report a failed task. They are sent to the owner of its run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +176,11 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.BROKER_UNAVAILABLE: AlertKindInfo(_C, "broker outage", "broker outages", "resolved"),
         AlertKind.STORE_UNAVAILABLE: AlertKindInfo(_C, "database outage", "database outages", "resolved"),
         AlertKind.MEMBERSHIP_UNAVAILABLE: AlertKindInfo(_C, "gossip outage", "gossip outages", "resolved"),
+        AlertKind.NO_SCHEDULER: AlertKindInfo(_C, "no scheduler", "scheduler outages", "resolved"),
+        AlertKind.DISK_LOW: AlertKindInfo(_W, "disk nearly full", "disks nearly full", "resolved"),
+        AlertKind.OWNER_UNREACHABLE: AlertKindInfo(
+            _W, "owner without an email address", "owners without an email address", "resolved"
+        ),
         AlertKind.TOKEN_EXPIRING: AlertKindInfo(_W, "token expires soon", "tokens expire soon", "replaced"),
         AlertKind.CLOCK_SKEW: AlertKindInfo(_W, "clock error", "clock errors", "corrected"),
         AlertKind.BACKUP_FAILED: AlertKindInfo(_E, "backup failed", "backups failed", "resolved"),

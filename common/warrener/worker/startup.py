@@ -31,6 +31,7 @@ from warrener.membership.factory import open_membership
 from warrener.messages.heartbeats import MAX_FILE_ROOTS, HostAttributes, get_worker_resources
 from warrener.messages.signing import read_verifier
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener.runtime.disks import watch_disks
 from warrener.runtime.messaging import get_login_pool
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
@@ -127,7 +128,7 @@ async def run_worker(
         )  # fmt: skip
         config = _build_worker_config(settings, max_slots, is_remote=identity.detached_jobs)
         service = WorkerService(executor, identity, dependencies, config)
-        background_tasks = _start_background_tasks(service, membership)
+        background_tasks = _start_background_tasks(service, membership, settings)
         description = f"worker of {' '.join(apps) or executor.kind}"
         try:
             async with (
@@ -146,13 +147,16 @@ async def run_worker(
             await asyncio.wait(background_tasks)
 
 
-def _start_background_tasks(service: WorkerService, membership: ClusterMembership) -> list[asyncio.Task[None]]:
-    """Start a worker's background tasks, which publish its gossip tag and clean and scan its site."""
+def _start_background_tasks(
+    service: WorkerService, membership: ClusterMembership, settings: Settings
+) -> list[asyncio.Task[None]]:
+    """Start a worker's background tasks, which publish its gossip tag, measure its disks and maintain its site."""
     identity = service.identity
     coroutines: list[Coroutine[Any, Any, None]] = [
         GossipTagPublisher(
             membership, identity.name, service.get_tag, get_host_load, service.heartbeats.set_member
-        ).run()
+        ).run(),
+        _report_disks(service, settings),
     ]
     if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
         from warrener.maintenance.collector import evict_cached_contents
@@ -162,6 +166,11 @@ def _start_background_tasks(service: WorkerService, membership: ClusterMembershi
             watch_site(identity.site, identity.kind, service.heartbeats.set_site_inventory),
         ]
     return [asyncio.create_task(coroutine) for coroutine in coroutines]
+
+
+async def _report_disks(service: WorkerService, settings: Settings) -> None:
+    async for disks in watch_disks([service.identity.site.root, settings.state], settings.host):
+        service.heartbeats.disks = disks
 
 
 def _build_worker_config(settings: Settings, max_slots: int, *, is_remote: bool = False) -> WorkerConfig:

@@ -18,6 +18,7 @@ from warrener.messages.dispatches import LeaseExtension, SchedulerReplyToWorker
 from warrener.messages.heartbeats import (
     MAX_ENDED_INSTANCES,
     DeletedQueueNotice,
+    DiskReport,
     EndedWorkerInstance,
     Heartbeat,
     HeartbeatAttempt,
@@ -72,6 +73,8 @@ class HeartbeatSender:
         """The name of the local gossip agent, once it is known. It may change."""
         self.site_dir_id = ""
         """The ID of the site directory, once it is known."""
+        self.disks: list[DiskReport] = []
+        """The latest measurements of the disks that the worker writes to."""
 
         self.state: Literal["up", "draining", "leaving"] = "up"
         self.recovery_complete = False
@@ -201,6 +204,7 @@ class HeartbeatSender:
             dedicated=list(identity.dedicated),
             cached=self._site_inventory.cached,
             disk_free_mib=self._site_inventory.free_mib,
+            disks=self.disks,
         )
         try:
             async with asyncio.timeout(self._get_interval_s()):

@@ -170,6 +170,7 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     tick.state.crashes.revive((pool, heartbeat.instance_id), tick.changes.workers)
     if not known:
         return
+    _check_disks(tick, heartbeat)
     if tick.state.fleet.pending_claims:
         for message in tick.state.fleet.pending_claims.take(heartbeat.worker):
             handle_claims(tick, remove_foreign_attempts(tick, message), has_heartbeat=True)
@@ -182,6 +183,21 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
             )
         else:
             tick.state.count_ignored("lost queue report for another task queue")
+
+
+def _check_disks(tick: Tick, heartbeat: Heartbeat) -> None:
+    pool = get_worker_pool(heartbeat.worker)
+    for disk in heartbeat.disks:
+        alert = tick.state.fleet.disks.record(
+            disk,
+            reporter=heartbeat.worker,
+            host=heartbeat.host,
+            pool=pool,
+            site=heartbeat.site,
+            may_store=lambda: tick.reserve_storage(pool, "alert"),
+        )
+        if alert is not None:
+            tick.alert(alert)
 
 
 def request_worker_attributes(tick: Tick) -> None:

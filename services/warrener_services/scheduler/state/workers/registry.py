@@ -19,6 +19,7 @@ from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.workers import WorkerRow, get_qualified_host
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
+from warrener.runtime.disks import DiskAlertTracker
 from warrener.scheduling.alerts import AlertKind
 from warrener.workflows.worker_matching import get_worker_attributes
 from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
@@ -99,6 +100,7 @@ class WorkerRegistry:
         """The workers that have an open `WORKER_LOST` alert."""
         self.alerted_disconnected: set[str] = set()
         """The workers that have an open `TARGET_UNREACHABLE` alert."""
+        self.disks = DiskAlertTracker()
         self._disconnected: dict[str, WorkerRow] = {}
         """The latest `disconnected` heartbeat of each worker. They have no effect on scheduling."""
         self.dedications: set[str] = set()
@@ -147,12 +149,13 @@ class WorkerRegistry:
         return location
 
     def load(self, tx: Transaction, now: datetime) -> None:
-        """Reload the drains, pauses, lost-worker alerts and Serf's last known attributes from the database.
+        """Reload the drains, pauses, open alerts and Serf's last known attributes from the database.
 
         The workers known from heartbeats are kept.
         """
         self.restrictions.set_suspensions(tx.suspensions.load(now), now)
         self._gossip_tags.restore(tx.workers.list_recent(now), now)
+        self.disks = DiskAlertTracker.load(tx)
         kinds = [AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE]
         alerts = tx.alerts.list(AlertFilter(kinds=kinds, limit=_MAX_LOST_ALERTS))
         self.alerted_lost, self.alerted_disconnected = (
