@@ -519,7 +519,7 @@ class AlertSettings(CommonSettings):
     mail_from: str = ""
     """The sender address of alert emails. The default is `warrener@<host>`."""
     mail_to: CommaList = ()
-    """A comma-separated list of email addresses that receive every alert.
+    """A comma-separated list of email addresses that receive the administrators' alerts.
 
     If `WARRENER_ALERT_ROUTES` is set, they receive only the alerts that match no route.
     """

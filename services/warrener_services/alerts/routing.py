@@ -17,14 +17,14 @@ from urllib.parse import urlsplit
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, field_validator, model_validator
 
 from warrener.config.dynamic import get_effective_settings
-from warrener.config.settings import AlertSettings
+from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.field_types import validate_email_address
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.timezones import get_timezone
 from warrener.core.validation_messages import convert_validation_error, format_path
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
+from warrener.scheduling.alerts import OWNER_ALERT_KINDS, TASK_FAILURE_KINDS, Alert, AlertKind, Severity
 from warrener.scheduling.retries import PositiveDuration
 from warrener.workflows.loader import parse_yaml, read_source_file
 from warrener.workflows.spec.notify import describe_webhook, is_webhook, validate_webhook_url
@@ -108,10 +108,16 @@ def get_webhook_name(url: str) -> str:
 StringList = Annotated[tuple[str, ...], BeforeValidator(ensure_list)]
 
 
+def _is_only_for_owner(alert: Alert) -> bool:
+    """Return whether an alert reports a user's failed task. A task that crashes workers concerns everyone."""
+    return bool(alert.owner) and alert.kind in TASK_FAILURE_KINDS and alert.kind != AlertKind.TASK_POISON
+
+
 class AlertRoute(BaseModel):
     """A rule that sends matching alerts to email addresses and webhooks.
 
-    An empty filter matches everything. For example, a route without `site` matches alerts from any site.
+    An empty filter matches everything. For example, a route without `site` matches alerts from any site. Only a
+    route with `kind` or `owner` matches the failed tasks of users.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
@@ -209,13 +215,17 @@ class AlertRouter:
     default_route: AlertRoute | None = None
     window: Callable[[], timedelta] = lambda: timedelta(minutes=5)
     """Returns the current window for routes that do not set their own."""
+    is_single_user: bool = False
+    """Whether the administrator owns all runs, so that failed tasks are routed like other alerts."""
 
     def get_destinations(self, alert: Alert) -> list[AlertDestination]:
         """Return the destinations of an alert, with each address listed only once."""
         if alert.kind == AlertKind.TEST:
             return [AlertDestination(destination, self.window()) for destination in self.destinations]
         matching = [route for route in self.routes if route.matches(alert)]
-        if not matching and self.default_route is not None and alert.kind not in OWNER_ALERT_KINDS:
+        if _is_only_for_owner(alert) and not self.is_single_user:
+            matching = [route for route in matching if route.kind or route.owner]
+        elif not matching and self.default_route is not None and alert.kind not in OWNER_ALERT_KINDS:
             matching = [self.default_route]
         by_address: dict[str, AlertDestination] = {}
         for route in matching:
@@ -230,7 +240,7 @@ class AlertRouter:
     def include_recipients(
         self, recipients: Mapping[Alert, Sequence[str]]
     ) -> Callable[[Alert], list[AlertDestination]]:
-        """Return a variant of `get_destinations` that also sends alerts to the given recipients of `notify`."""
+        """Return a variant of `get_destinations` that also sends alerts to owners and the recipients of `notify`."""
 
         def get_destinations(alert: Alert) -> list[AlertDestination]:
             found = {destination.address: destination for destination in self.get_destinations(alert)}
@@ -274,7 +284,7 @@ class AlertRouter:
             yield self.default_route
 
 
-def load_alert_router(settings: AlertSettings) -> AlertRouter:
+def load_alert_router(settings: Settings) -> AlertRouter:
     """Build the alert router from the settings.
 
     Raises:
@@ -287,7 +297,9 @@ def load_alert_router(settings: AlertSettings) -> AlertRouter:
         _validate_setting("WARRENER_WEBHOOK", validate_webhook_url, hooks)
         default_route = AlertRoute(to=settings.mail_to, webhook=hooks)
     routes = _read_routes_file(settings.alert_routes) if settings.alert_routes else ()
-    return AlertRouter(routes, default_route, lambda: get_effective_settings(settings).alert_window)
+    return AlertRouter(
+        routes, default_route, lambda: get_effective_settings(settings).alert_window, settings.is_single_user
+    )
 
 
 def _validate_setting(variable: str, check: Any, values: Iterable[str]) -> None:

@@ -5,8 +5,9 @@ This is done when an alert is processed rather than when it is raised, so that i
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from shlex import quote
 
 import structlog
 
@@ -23,6 +24,7 @@ from warrener.events.recipients import find_addresses
 from warrener.scheduling.alerts import (
     MAX_LINE_LENGTH,
     OWNER_ALERT_KINDS,
+    TASK_FAILURE_KINDS,
     Alert,
     AlertKind,
     summarize_params,
@@ -37,8 +39,7 @@ log = structlog.get_logger(__name__)
 _MAX_AFFECTED_RUNS = 20
 _WORKER_KINDS = (AlertKind.MEMBER_FAILED, AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE)
 _DEADLINE_KINDS = (AlertKind.DEADLINE_MISSED, AlertKind.DEADLINE_AT_RISK)
-_FAILURE_KINDS = (AlertKind.TASK_FAILED, AlertKind.START_TIMEOUT, AlertKind.TASK_POISON)
-_RUN_KINDS = (*_DEADLINE_KINDS, *_FAILURE_KINDS, AlertKind.RUN_STUCK, AlertKind.WAIT_STUCK)
+_RUN_KINDS = (*_DEADLINE_KINDS, *TASK_FAILURE_KINDS, AlertKind.RUN_STUCK, AlertKind.WAIT_STUCK)
 """The kinds whose subject is `RUN` or `RUN/TASK`."""
 
 
@@ -59,6 +60,7 @@ def add_run_reports(
     ids = [_get_run_id(change.row.alert) for change in changes]
     runs = tx.runs.load({run for run in ids if run is not None})
     reports = {run.id: _describe_run(run, ui_url) for run in runs.values()}
+    owners = tx.email_addresses.get_by_owners({run.owner for run in runs.values()})
     reported, recipients = list[IncidentChange](), dict[Alert, list[str]]()
     for change, run_id in zip(changes, ids, strict=True):
         alert, run = change.row.alert, None if run_id is None else runs.get(run_id)
@@ -73,7 +75,25 @@ def add_run_reports(
         reported.append(replace(change, row=row, report=_add_task(tx, reports[run.id], run, alert, ui_url)))
         if alert.kind in OWNER_ALERT_KINDS or (alert.kind in _DEADLINE_KINDS and run.notify_late):
             recipients[alert] = _list_recipients(tx, run, is_trusted=is_trusted)
+        elif alert.kind in TASK_FAILURE_KINDS and run.owner in owners:
+            address = owners[run.owner].address
+            recipients[alert] = [] if address is None else [address]
     return reported, recipients
+
+
+def build_unreachable_owner_alerts(unsent: Iterable[Alert]) -> list[Alert]:
+    """Return one alert for each owner who has a failed task among these alerts, which have no destination."""
+    owners = {alert.owner for alert in unsent if alert.owner and alert.kind in TASK_FAILURE_KINDS}
+    return [
+        Alert(
+            AlertKind.OWNER_UNREACHABLE,
+            owner,
+            f"Tasks of {owner} have failed, and nobody was notified. Further failures are listed among the alerts.",
+            cause=f"{owner} has no confirmed email address, and no alert route has this owner.",
+            suggested_command=f"warrener admin emails set ADDRESS --owner {quote(owner)}",
+        )
+        for owner in sorted(owners)
+    ]
 
 
 def _find_affected(tx: Transaction, alert: Alert, ui_url: str) -> RunReport:
@@ -124,7 +144,7 @@ def _add_task(tx: Transaction, report: RunReport, run: RunRow, alert: Alert, ui_
         task = alert.subject.partition("/")[2]
         if ui_url and task and not task.endswith("…"):  # A very long name was cut off.
             report = replace(report, url=ui_url + build_task_path(run.id, task))
-        return replace(report, failed_task=task) if alert.kind in _FAILURE_KINDS else report
+        return replace(report, failed_task=task) if alert.kind in TASK_FAILURE_KINDS else report
     has_failed = alert.kind == AlertKind.RUN_FAILED and run.state == RunState.FAILED  # It may have been rerun since.
     if not has_failed or (failure := tx.monitoring.find_failure(run.id)) is None:
         return report

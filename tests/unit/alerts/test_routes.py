@@ -88,19 +88,37 @@ def test_alert_goes_to_matching_routes_or_else_to_default_route() -> None:
     routes = AlertRouter(
         (
             AlertRoute(to=("ops@x.org",), severity=Severity.CRITICAL),
-            AlertRoute(to=("ada@x.org",), owner=("ada",), kind=(AlertKind.TASK_FAILED,)),
+            AlertRoute(to=("ada@x.org",), owner=("ada",), kind=(AlertKind.TASK_POISON,)),
             AlertRoute(webhook=(HOOK,), site=("lab",)),
         ),
         AlertRoute(to=("rest@x.org",)),
     )
 
     assert list_destinations(routes, AlertKind.MEMBER_FAILED) == ["mail:ops@x.org"]
-    assert list_destinations(routes, owner="ada", site="lab") == ["mail:ada@x.org", f"webhook:{get_webhook_name(HOOK)}"]
-    assert list_destinations(routes, owner="eve") == ["mail:rest@x.org"]
+    assert list_destinations(routes, AlertKind.TASK_POISON, owner="ada", site="lab") == [
+        "mail:ada@x.org",
+        f"webhook:{get_webhook_name(HOOK)}",
+    ]
+    assert list_destinations(routes, AlertKind.RUN_STUCK, owner="eve") == ["mail:rest@x.org"]
     assert list_destinations(routes, AlertKind.TEST) == [
         "mail:ops@x.org", "mail:ada@x.org", f"webhook:{get_webhook_name(HOOK)}", "mail:rest@x.org"
     ]  # fmt: skip
     assert "secret" not in get_webhook_name(HOOK)
+
+
+def test_failed_task_of_a_user_takes_only_routes_that_name_its_kind_or_owner() -> None:
+    routes = (
+        AlertRoute(to=("all@x.org",)),
+        AlertRoute(to=("ada@x.org",), owner=("ada",)),
+        AlertRoute(to=("support@x.org",), kind=(AlertKind.START_TIMEOUT,)),
+    )
+    shared = AlertRouter(routes, AlertRoute(to=("rest@x.org",)))
+
+    assert list_destinations(shared, owner="eve") == []
+    assert list_destinations(shared, owner="ada") == ["mail:ada@x.org"]
+    assert list_destinations(shared, AlertKind.START_TIMEOUT, owner="eve") == ["mail:support@x.org"]
+    assert list_destinations(shared, AlertKind.TASK_POISON, owner="eve") == ["mail:all@x.org"]
+    assert list_destinations(AlertRouter(routes, is_single_user=True), owner="eve") == ["mail:all@x.org"]
 
 
 def test_route_without_window_uses_current_setting() -> None:
