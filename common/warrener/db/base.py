@@ -29,6 +29,7 @@ from warrener.core.closeable import AsyncCloseable
 from warrener.core.ids import RunId
 from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
 from warrener.db.changes import ChangeSet
+from warrener.db.commit_events import CommitTopic, list_topics
 from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueWorkQueries
 from warrener.db.queries.audit import AuditEventQueries
 from warrener.db.queries.base import BaseQueries
@@ -63,6 +64,8 @@ class Transaction:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+        self.topics = set[CommitTopic]()
+        """What the commit will announce in this process. `write` adds the topics of its changes."""
         self.shards = ShardLeaseQueries(connection)
         self.schedulers = SchedulerHeartbeatQueries(connection)
         self.pools = PoolQueries(connection)
@@ -119,6 +122,7 @@ class Transaction:
             StoreRejectedError: If the ID or the idempotency key of a new run already exists.
             FencedError: If a shard epoch is outdated, or a task is no longer in its expected state and attempt.
         """
+        self.topics |= list_topics(changes)
         self.tasks.replace_unreadable_guards(changes.tasks.updated)
         if self._connection.dialect.name == "postgresql":
             write_to_postgresql(self._connection, changes)

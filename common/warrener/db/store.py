@@ -37,6 +37,7 @@ from warrener.core.redaction import has_unescaped_at_sign, split_host_list
 from warrener.db import migrations
 from warrener.db.base import BackupRestoreRecord, InstallationInfo, Transaction
 from warrener.db.changes import ChangeSet
+from warrener.db.commit_events import CommitTopic, announce_commit, list_topics
 from warrener.db.driver import DatabaseDriver, PendingDatabaseWrite, T, TransactionMode
 from warrener.db.postgresql import PostgresqlDriver
 from warrener.db.sqlite import SqliteDriver, raise_if_corrupt
@@ -119,17 +120,27 @@ class SqlStore(AsyncCloseable):
         return await self._run(_read_database_time, "read")
 
     async def transact(self, work: Callable[[Transaction], T]) -> T:
-        return await self._run(lambda connection: work(Transaction(connection)), "transact")
+        def write(connection: Connection) -> tuple[T, set[CommitTopic]]:
+            tx = Transaction(connection)
+            return work(tx), tx.topics
+
+        result, topics = await self._run(write, "transact")
+        announce_commit(topics)
+        return result
 
     async def apply(self, work: Callable[[Transaction], tuple[T, ChangeSet]]) -> T:
         previous, current = self._last_write, PendingDatabaseWrite()
         self._last_write = current
 
-        def read(connection: Connection) -> tuple[T, ChangeSet]:
-            return work(Transaction(connection))
+        def read(connection: Connection) -> tuple[tuple[T, set[CommitTopic]], ChangeSet]:
+            result, changes = work(Transaction(connection))
+            return (result, list_topics(changes)), changes
 
         with current:
-            return await self._translate_errors(self._database.apply(read, None if previous.is_done else previous))
+            applying = self._database.apply(read, None if previous.is_done else previous)
+            result, topics = await self._translate_errors(applying)
+        announce_commit(topics)
+        return result
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
         return await self._run(lambda connection: work(Transaction(connection)), "read")

@@ -34,34 +34,34 @@ log = structlog.get_logger(__name__)
 class OutageTracker:
     """Detects and logs the start and end of an outage of the broker, the database or the Serf agent.
 
-    Several background loops (callers) use each component. An outage ends once all of them can reach it again.
+    Several background loops (callers) use each component. An outage ends once each one that has failed has succeeded.
+    Until `main_caller` has succeeded once, the component's state is unknown: a broker whose disk is full still accepts
+    subscriptions, and a read-only database still answers queries.
     """
 
-    def __init__(self, component: str, listener: HealthListener) -> None:
+    def __init__(self, component: str, listener: HealthListener, *, main_caller: str) -> None:
         self._component = component
         self._listener = listener
+        self._main_caller = main_caller
         self._failing_callers: set[str] = set()
-        self._was_reached = False
+        self._has_main_succeeded = False
+        self._is_available = False
 
     def record_failure(self, caller: str, error: Exception) -> None:
         """Record that the background loop named `caller` could not reach the component."""
         if not self._failing_callers:
             log.warning("component unavailable, retrying", component=self._component, reason=str(error))
         self._failing_callers.add(caller)
+        self._is_available = False
         self._listener.on_unavailable(self._component, str(error))
 
     def record_success(self, caller: str) -> None:
         """Record that the background loop named `caller` reached the component."""
-        if caller in self._failing_callers:
-            self._failing_callers.remove(caller)
-            if not self._failing_callers:
-                log.info("component available again", component=self._component)
-                self._listener.on_available(self._component)
-        elif not self._was_reached and not self._failing_callers:
+        if self._failing_callers == {caller}:
+            log.info("component available again", component=self._component)
+        self._failing_callers.discard(caller)
+        if caller == self._main_caller:
+            self._has_main_succeeded = True
+        if self._has_main_succeeded and not self._failing_callers and not self._is_available:
+            self._is_available = True
             self._listener.on_available(self._component)
-        self._was_reached = True
-
-    def clear_caller(self, caller: str) -> None:
-        """Forget an earlier failure of the loop named `caller`, because it does not currently need the component."""
-        if caller in self._failing_callers:
-            self.record_success(caller)

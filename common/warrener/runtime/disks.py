@@ -157,10 +157,11 @@ def _format_free_space(disk: DiskReport) -> str:
 
 async def report_service_disks(store: Store, directories: Sequence[Path], host: str) -> None:
     """Raise and resolve the alerts about the disks of a service with database access, until cancelled."""
-    tracker = None
+    tracker: DiskAlertTracker | None = None
     async for disks in watch_disks(directories, host):
         try:
-            tracker = tracker or await store.read(DiskAlertTracker.load)
+            if tracker is None:
+                tracker = await store.read(DiskAlertTracker.load)
             alerts = [tracker.record(disk, reporter="service", host=host) for disk in disks]
             if any(alerts):
                 await _write_alerts(store, [alert for alert in alerts if alert is not None])

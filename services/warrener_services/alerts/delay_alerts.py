@@ -1,4 +1,4 @@
-"""Poll the database for delays: missed deadlines, deadlines at risk, stuck runs, backlogs and expiring tokens.
+"""Check the database for delays: missed deadlines, deadlines at risk, stuck runs, backlogs and expiring tokens.
 
 A run that will probably miss a deadline gets one alert, which names the path of tasks that makes it late.
 """
@@ -185,6 +185,15 @@ class RunDelayMonitor:
         self._stuck_checked_at: datetime | None = None
         self._backlog_resolved: bool | None = None
         self._backlog_alerted_at: datetime | None = None
+
+    async def get_idle_time(self, now: datetime) -> timedelta:
+        """Return for how long after a poll at `now` no further one is needed, unless a task changes.
+
+        Raises:
+            StoreUnavailableError: If the database is unavailable.
+        """
+        upcoming = await self._store.read(lambda tx: tx.overdue.list_overdue_tasks(self._late_cursor, MAX_DATETIME, 1))
+        return min([_STUCK_CHECK_INTERVAL, *(task.deadline_at - now for task in upcoming)])
 
     async def poll(self, now: datetime) -> list[tuple[Alert, datetime]]:
         """Return the current alerts and resolutions. Raise `StoreUnavailableError` if the database is unavailable."""

@@ -2,20 +2,22 @@
 
 `MembershipAlertTracker` covers members that fail or flap. `OutageAlertTracker` covers the components that this
 service cannot reach. A lasting outage raises an alert, which is repeated periodically and resolved when the outage
-ends.
+ends. `SchedulerAlertTracker` covers the schedulers, which it knows only by their shard leases in the database.
 """
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from warrener.db.rows.shards import ShardLeaseRow
 from warrener.membership.base import GossipMember
 from warrener.membership.membership_events import MembershipEvent, MembershipEventType
 from warrener.membership.tags import QUERY_ONLY_TAG, get_site_from_tags
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.scheduling.alerts import Alert, AlertKind, build_incident_key
 
 FLAP_THRESHOLD = 3
 FLAP_WINDOW = timedelta(minutes=10)
@@ -39,7 +41,25 @@ class MembershipAlertTracker:
     def __init__(self) -> None:
         self._departed: dict[str, MembershipEventType] = {}
         self._failures: dict[str, deque[datetime]] = defaultdict(lambda: deque(maxlen=FLAP_THRESHOLD))
-        self._flapping: dict[str, GossipMember] = {}
+        self._flapping: set[str] = set()
+        self._unstable: dict[str, tuple[GossipMember, datetime]] = {}
+        """The members that may have a flapping alert, each with the time since which it was seen not to fail."""
+        self._is_watching = True
+
+    def pause(self) -> None:
+        """Record that Serf is unavailable. Failures go unnoticed meanwhile, so no member can prove to be stable."""
+        self._is_watching = False
+
+    def resume(self, now: datetime) -> None:
+        """Record that Serf is available."""
+        self._is_watching = True
+        self._unstable = {name: (member, now) for name, (member, _) in self._unstable.items()}
+
+    def get_next_due_time(self) -> datetime | None:
+        """Return when `collect_stabilized` will next have a result, or `None` if that takes a further event."""
+        if not self._is_watching:
+            return None
+        return min((since + STABLE_AFTER for _, since in self._unstable.values()), default=None)
 
     def handle_changes(self, events: Iterable[MembershipEvent], now: datetime) -> list[Alert]:
         """Return the alerts and resolutions that these membership events cause."""
@@ -56,21 +76,24 @@ class MembershipAlertTracker:
                 self._departed[member.name] = change
             case MembershipEventType.JOINED | MembershipEventType.RECOVERED:
                 self._departed.pop(member.name, None)
+                self._unstable.setdefault(member.name, (member, now))  # An earlier process may have raised the alert.
                 yield _build_member_alert(AlertKind.MEMBER_FAILED, member, "is back", resolved=True)
             # The local agent may have restarted, so this says nothing about the member.
             case MembershipEventType.FORGOTTEN:
                 if member.name not in self._flapping:
                     self._departed.pop(member.name, None)
+                    self._unstable.pop(member.name, None)
             case MembershipEventType.UPDATED:
                 pass
 
     def _handle_failure(self, member: GossipMember, now: datetime) -> Iterator[Alert]:
         failures = self._failures[member.name]
         failures.append(now)
+        self._unstable[member.name] = (member, now)
         if member.name in self._flapping:
             return
         if len(failures) == FLAP_THRESHOLD and now - failures[0] <= FLAP_WINDOW:
-            self._flapping[member.name] = member
+            self._flapping.add(member.name)
             yield _build_flapping_alert(member)
         else:
             yield _build_failed_alert(member)
@@ -81,13 +104,14 @@ class MembershipAlertTracker:
         A host that has stayed down also gets an ordinary failure alert.
         """
         alerts: list[Alert] = []
-        for name, member in list(self._flapping.items()):
-            if now - self._failures[name][-1] >= STABLE_AFTER:
-                del self._flapping[name]
+        for name, (member, since) in list(self._unstable.items()):
+            if self._is_watching and now - since >= STABLE_AFTER:
+                del self._unstable[name]
                 departure = self._departed.get(name)
                 alerts.append(_build_flapping_resolution(member, departure))
-                if departure is MembershipEventType.FAILED:
+                if name in self._flapping and departure is MembershipEventType.FAILED:
                     alerts.append(_build_failed_alert(member))
+                self._flapping.discard(name)
         for name in [name for name, seen in self._failures.items() if now - seen[-1] > FLAP_WINDOW]:
             if name not in self._flapping:
                 del self._failures[name]
@@ -177,6 +201,11 @@ class _Outage:
     reason: str
     alerted_at: datetime | None = None
 
+    @property
+    def due_at(self) -> datetime:
+        """When the alert is to be raised, or repeated."""
+        return self.since + MIN_OUTAGE_DURATION if self.alerted_at is None else self.alerted_at + OUTAGE_REPEAT_INTERVAL
+
 
 @dataclass(slots=True)
 class OutageAlertTracker:
@@ -207,14 +236,16 @@ class OutageAlertTracker:
         """Return the alerts that are due for ongoing outages, each with its time."""
         alerts: list[tuple[Alert, datetime]] = []
         for component, outage in self._outages.items():
-            if now - outage.since >= MIN_OUTAGE_DURATION and (
-                outage.alerted_at is None or now - outage.alerted_at >= OUTAGE_REPEAT_INTERVAL
-            ):
+            if now >= outage.due_at:
                 alerts.append(
                     (self._build_alert(component, outage.reason), outage.since if outage.alerted_at is None else now)
                 )
                 outage.alerted_at = now
         return alerts
+
+    def get_next_due_time(self) -> datetime | None:
+        """Return when `collect_due_alerts` will next have a result, or `None` if there is no outage."""
+        return min((outage.due_at for outage in self._outages.values()), default=None)
 
     def get_active_alert(self, component: str) -> tuple[Alert, datetime] | None:
         """Return the alert and the start time of a component's outage, or `None` if no alert has been raised."""
@@ -238,3 +269,62 @@ class OutageAlertTracker:
             cause=monitored.cause,
             suggested_command=monitored.suggested_command,
         )
+
+
+SCHEDULER_CHECK_INTERVAL_S = 5.0
+_MAX_RESTART_S = 30.0
+"""How long a start or a restart of the only scheduler may take without an alert, in addition to a shard lease."""
+_SCHEDULERS = "installation"
+NO_SCHEDULER_INCIDENT = build_incident_key(AlertKind.NO_SCHEDULER, _SCHEDULERS)
+
+
+class SchedulerAlertTracker:
+    """Raises an alert when no scheduler renews its shard leases, and resolves it when one is seen to do so.
+
+    It counts checks instead of seconds, so that a stall of this process does not look like one of the schedulers.
+    """
+
+    def __init__(self, shard_lease: timedelta) -> None:
+        self._checks_until_alert = math.ceil(
+            (_MAX_RESTART_S + shard_lease.total_seconds()) / SCHEDULER_CHECK_INTERVAL_S
+        )
+        self._heartbeats: dict[int, int] = {}
+        self._unchanged_checks = 0
+
+    @property
+    def is_next_check_decisive(self) -> bool:
+        """Whether the next check raises the alert, unless a scheduler has renewed a lease by then."""
+        return self._unchanged_checks + 1 >= self._checks_until_alert
+
+    def restart_count(self) -> None:
+        """Give the schedulers their full time again, because the database was unavailable to them too."""
+        self._unchanged_checks = 0
+
+    def check(self, leases: Sequence[ShardLeaseRow], *, is_open: bool) -> Alert | None:
+        """Compare the leases with those of the last check, and return the alert or its resolution if one is due.
+
+        Call this every `SCHEDULER_CHECK_INTERVAL_S`. `is_open` says whether the database has an open incident.
+        """
+        before = self._heartbeats
+        self._heartbeats = {lease.shard: lease.heartbeat for lease in leases}
+        renewed = [lease for lease in leases if lease.heartbeat != before.get(lease.shard, lease.heartbeat)]
+        if not renewed:
+            is_due = self.is_next_check_decisive
+            self._unchanged_checks += 1
+            return _build_no_scheduler_alert() if is_due and not is_open else None
+        self._unchanged_checks = 0
+        leaders = sorted({lease.leader for lease in renewed if lease.leader is not None})
+        if is_open and leaders:
+            text = f"Tasks are being scheduled again, by {', '.join(leaders)}."
+            return Alert(AlertKind.NO_SCHEDULER, _SCHEDULERS, text, resolved=True)
+        return None
+
+
+def _build_no_scheduler_alert() -> Alert:
+    return Alert(
+        AlertKind.NO_SCHEDULER,
+        _SCHEDULERS,
+        "No scheduler is running. Runs are still accepted, but no task starts, and running jobs are suspended.",
+        cause="All schedulers were stopped, have crashed or cannot reach the database. Read their logs, and start one.",
+        suggested_command="warrener admin doctor",
+    )

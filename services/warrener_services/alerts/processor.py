@@ -14,6 +14,9 @@ notifications and quiet hours use the database's clock.
 Under `warrener up` and the embedded server, nothing else would send the pending notifications after a shutdown, so the
 processor tries them once before it stops.
 
+The loops sleep until an event or a deadline. If other processes write to the database, the processor also reads it
+every few seconds, which is how it notices that the database or the schedulers have stopped.
+
 A gossip service without a database runs no alert processor.
 """
 
@@ -23,7 +26,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from itertools import chain, islice
 from random import Random
 
@@ -39,6 +42,8 @@ from warrener.core.errors import FencedError, InvalidMessageError, StoreRejected
 from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet
+from warrener.db.commit_events import CommitTopic, watch_commits
+from warrener.db.rows.shards import ShardLeaseRow
 from warrener.db.store import open_store
 from warrener.membership.health_listener import HealthListener
 from warrener.membership.membership_events import MembershipEvent
@@ -53,12 +58,15 @@ from warrener_services.alerts.channels import NotificationChannels, WebhookSende
 from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 from warrener_services.alerts.grouping import classify_alerts, get_group_key, group_into_notifications
 from warrener_services.alerts.health_alerts import (
+    NO_SCHEDULER_INCIDENT,
+    SCHEDULER_CHECK_INTERVAL_S,
     MembershipAlertTracker,
     OutageAlertTracker,
+    SchedulerAlertTracker,
     get_monitored_components,
 )
 from warrener_services.alerts.routing import AlertRouter, load_alert_router
-from warrener_services.alerts.run_reports import add_run_reports
+from warrener_services.alerts.run_reports import add_run_reports, build_unreachable_owner_alerts
 from warrener_services.alerts.sender import DatabaseOutageNotifier, NotificationSender, RetryingStore
 from warrener_services.alerts.smtp import SmtpSender
 
@@ -67,8 +75,9 @@ log = structlog.get_logger(__name__)
 _FLUSH_TIMEOUT_S = 10.0
 """How long a server that is stopping tries to send its pending notifications."""
 _BATCH_SIZE = 500
-_POLL_INTERVAL_S = 1.0
-_DELAY_POLL_INTERVAL_S = 5.0
+_POLL_INTERVAL_S = 5.0
+"""How often the database is read for the changes of other processes, and the minimum time between two delay checks."""
+_OUTAGE_SEND_INTERVAL_S = 1.0
 _PREFETCH = 100
 _MAX_BUFFERED_INCIDENTS = 10_000
 
@@ -95,6 +104,8 @@ class AlertProcessor(HealthListener):
         lease_s: float = 120.0,
         trusts_recipients: bool = False,
         ui_url: str = "",
+        is_local_server: bool = False,
+        shard_lease: timedelta = timedelta(seconds=6),
     ) -> None:
         """Create a processor.
 
@@ -113,10 +124,13 @@ class AlertProcessor(HealthListener):
                 must be longer than sending can take.
             trusts_recipients: Whether the email addresses in workflows need no confirmation.
             ui_url: The base URL of the web UI, to which notifications link. If it is empty, they have no links.
+            is_local_server: Whether all services run in this process. There is then no need to poll the database.
+            shard_lease: The duration of the schedulers' shard leases.
         """
         self._routes, self._broker, self._clock, self._rng, self._shards = routes, broker, clock, rng, shards
         self._store, self._trusts_recipients = RetryingStore(store, self), trusts_recipients
         self._ui_url = ui_url
+        self._is_local_server = is_local_server
         self._has_started = asyncio.Event()
         self._sender = NotificationSender(
             store=self._store, clock=clock, process_id=process_id, routes=routes, channels=channels, lease_s=lease_s
@@ -124,6 +138,9 @@ class AlertProcessor(HealthListener):
         self._fallback_sender = DatabaseOutageNotifier(channels=channels, routes=routes, process_id=process_id)
         self._outages = OutageAlertTracker(get_monitored_components(host))
         self._members = MembershipAlertTracker()
+        self._schedulers = SchedulerAlertTracker(shard_lease)
+        self._has_new_observations = asyncio.Event()
+        self._has_store_outage = asyncio.Event()
         self._delays = RunDelayMonitor(store, get_thresholds)
         # The alerts that are not in the database yet, keyed by incident.
         self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}
@@ -151,15 +168,23 @@ class AlertProcessor(HealthListener):
         """Raise the alerts that these membership events cause."""
         for alert in self._members.handle_changes(events, self._clock.local_now()):
             self.raise_alert(alert)
+        if events:
+            self._has_new_observations.set()
 
     def on_unavailable(self, component: str, reason: str) -> None:
         """Record that a component could not be reached."""
         self._outages.record_unavailable(component, reason, self._clock.local_now())
+        if component == "gossip":
+            self._members.pause()
+        self._has_new_observations.set()
 
     def on_available(self, component: str) -> None:
         """Record that a component was reached."""
         for alert, at in self._outages.record_available(component, self._clock.local_now()):
             self.raise_alert(alert, at)
+        if component == "gossip":
+            self._members.resume(self._clock.local_now())
+        self._has_new_observations.set()
 
     # Lifecycle
 
@@ -182,7 +207,8 @@ class AlertProcessor(HealthListener):
     async def _start_after_store_opens(self, tasks: asyncio.TaskGroup) -> None:
         await self._store.open(shards=self._shards)
         await self._clock.sync_with_retry()
-        tasks.create_task(run_with_restarts("database clock sync", self._clock.sync_forever))
+        if not self._is_local_server:
+            tasks.create_task(run_with_restarts("scheduler monitor", self._watch_schedulers))
         for part, work in {
             "local alert writer": self._flush_local_alerts,
             "alert consumer": self._consume_alerts,
@@ -258,11 +284,13 @@ class AlertProcessor(HealthListener):
     # Processing alerts
 
     async def _process_forever(self) -> None:
-        while True:
-            while await self._process_batch():
-                pass
-            if await wait_for_event(self._has_unprocessed, _POLL_INTERVAL_S):
+        with watch_commits(CommitTopic.ALERTS, self._has_unprocessed):
+            while True:
                 self._has_unprocessed.clear()
+                while await self._process_batch():
+                    pass
+                self._sender.wake()  # The gateway and other processors add notifications too.
+                await wait_for_event(self._has_unprocessed, None if self._is_local_server else _POLL_INTERVAL_S)
 
     async def _process_batch(self) -> bool:
         """Turn a batch of unprocessed alerts into incidents and notifications. Return whether there may be more."""
@@ -277,7 +305,7 @@ class AlertProcessor(HealthListener):
             log.exception("cannot process alerts as a batch, retrying one by one")
             number = await self._process_individually()
         self._sender.wake()
-        return number == _BATCH_SIZE
+        return number > 0  # Processing can raise further alerts.
 
     async def _process_individually(self) -> int:
         """Process alerts one at a time, marking those that fail as unreadable so that the others are still sent."""
@@ -302,6 +330,11 @@ class AlertProcessor(HealthListener):
         tx.alerts.save_processed(done, now)
         changes, recipients = add_run_reports(tx, changes, is_trusted=self._trusts_recipients, ui_url=self._ui_url)
         get_destinations = self._routes.include_recipients(recipients)
+        if self._routes.destinations and not self._routes.is_single_user:
+            raised = [change.row.alert for change in changes if not change.resolved]
+            unreachable = build_unreachable_owner_alerts(alert for alert in raised if not get_destinations(alert))
+            if unreachable:
+                tx.write(ChangeSet(alerts=[(alert, now) for alert in unreachable]))
         groups = {
             (destination.address, get_group_key(change.row.alert, destination))
             for change in changes
@@ -316,33 +349,79 @@ class AlertProcessor(HealthListener):
                 tx.notifications.update_content(notification)
         return len(rows)
 
-    # Periodic checks
+    # Monitors
 
     async def _watch_components(self) -> None:
         while True:
-            await asyncio.sleep(_POLL_INTERVAL_S)
+            self._has_new_observations.clear()
             now = self._clock.local_now()
             for alert, at in self._outages.collect_due_alerts(now):
                 self.raise_alert(alert, at)
             for alert in self._members.collect_stabilized(now):
                 self.raise_alert(alert)
+            if self._outages.get_active_alert("store") is not None:
+                self._has_store_outage.set()
+            due_times = [self._outages.get_next_due_time(), self._members.get_next_due_time()]
+            idle_s = min(((due_at - now).total_seconds() for due_at in due_times if due_at is not None), default=None)
+            await wait_for_event(self._has_new_observations, idle_s)
 
     async def _send_store_outage_alerts(self) -> None:
         while True:
-            await asyncio.sleep(_POLL_INTERVAL_S)
             outage = self._outages.get_active_alert("store")
-            if outage is not None:
+            if outage is None:
+                self._has_store_outage.clear()
+                await self._has_store_outage.wait()
+            else:
                 alert, since = outage
                 await self._fallback_sender.notify(alert, since + self._clock.offset, self._clock.now())
+                await asyncio.sleep(_OUTAGE_SEND_INTERVAL_S)
+
+    async def _watch_schedulers(self) -> None:
+        failure_count = self._store.failure_count
+        is_open = False
+        while True:
+            if self._schedulers.is_next_check_decisive and not is_open:
+                # Nobody can renew a lease in a database that accepts no writes, and then that is the incident.
+                await self._store.write(lambda tx: tx.notifications.lock())
+            leases, is_open = await self._store.read(_read_scheduler_state)
+            if failure_count != self._store.failure_count:
+                failure_count = self._store.failure_count
+                self._schedulers.restart_count()
+            alert = self._schedulers.check(leases, is_open=is_open)
+            if alert is not None:
+                self.raise_alert(alert)
+            await asyncio.sleep(SCHEDULER_CHECK_INTERVAL_S)
 
     async def _watch_delays(self) -> None:
-        while True:
-            try:
-                if found := await self._delays.poll(self._clock.now()):
-                    await self._write_alerts(found)
-            except StoreUnavailableError as error:
-                self._store.record_failure(error)
-            await asyncio.sleep(_DELAY_POLL_INTERVAL_S)
+        has_task_changes = asyncio.Event()
+        with watch_commits(CommitTopic.TASKS, has_task_changes):
+            while True:
+                has_task_changes.clear()
+                idle = await self._check_delays()
+                await asyncio.sleep(_POLL_INTERVAL_S)
+                await wait_for_event(has_task_changes, idle.total_seconds() - _POLL_INTERVAL_S)
+
+    async def _check_delays(self) -> timedelta:
+        """Raise and resolve the alerts about delays, and return how long the next check can wait if no task changes."""
+        try:
+            if await self._clock.sync():  # For example, this host was suspended.
+                self._sender.wake()
+            now = self._clock.now()
+            found = await self._delays.poll(now)
+            if found:
+                await self._write_alerts(found)
+            if self._is_local_server:
+                return await self._delays.get_idle_time(now)
+        except StoreUnavailableError as error:
+            self._store.record_failure(error)
+            self._has_unprocessed.set()  # That loop retries its query, and so notices when the outage ends.
+        return timedelta()
+
+
+def _read_scheduler_state(tx: Transaction) -> tuple[Sequence[ShardLeaseRow], bool]:
+    """Return the shard leases, and whether the incident about missing schedulers is open."""
+    incident = tx.alerts.get_latest([NO_SCHEDULER_INCIDENT]).get(NO_SCHEDULER_INCIDENT)
+    return tx.shards.list_all(), incident is not None and incident.resolved_at is None
 
 
 @asynccontextmanager
@@ -379,6 +458,8 @@ async def run_alert_processor(
             get_thresholds=lambda: _build_delay_thresholds(get_effective_settings(settings)),
             trusts_recipients=settings.is_single_user,
             ui_url=ui_url,
+            is_local_server=embedded,
+            shard_lease=settings.shard_lease,
         )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(processor.run())

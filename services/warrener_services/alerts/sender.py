@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar
@@ -44,7 +44,8 @@ class RetryingStore:
     """
 
     def __init__(self, store: Store, listener: HealthListener) -> None:
-        self._store, self._outage = store, OutageTracker("store", listener)
+        self._store = store
+        self._outage = OutageTracker("store", listener, main_caller="writing")
         self.failure_count = 0
         """The number of operations that have failed because the database was unavailable."""
 
@@ -100,7 +101,8 @@ log = structlog.get_logger(__name__)
 _CLAIM_BATCH_SIZE = 100
 _MAX_CONCURRENT_SENDS = 8
 _MAX_SENDS_FOR_WORKFLOWS = 4  # Slow webhooks of workflows must leave room for the administrators' alerts.
-_POLL_INTERVAL_S = 1.0
+_CLAIM_CHECK_INTERVAL_S = 5.0
+"""How often a notification is checked while another process has claimed it."""
 _SEND_TIMEOUT_S = 90.0  # Shorter than the lease, so that no other processor takes over during a send.
 _SHUTDOWN_TIMEOUT_S = 5.0
 _REJECTED_RETRY_DELAY = timedelta(hours=1)
@@ -135,7 +137,7 @@ class NotificationSender:
         self._is_flushed = asyncio.Event()
 
     def wake(self) -> None:
-        """Check for due notifications now instead of at the next poll."""
+        """Check for due notifications now, because there may be new ones."""
         self._due.set()
 
     async def flush(self) -> None:
@@ -153,18 +155,24 @@ class NotificationSender:
             try:
                 while True:
                     self._due.clear()
-                    await self._claim_due(tasks)
-                    await wait_for_event(self._due, _POLL_INTERVAL_S)
+                    idle_s = await self._claim_due(tasks)
+                    await wait_for_event(self._due, idle_s)
             finally:
                 # An email that is interrupted between the server's acceptance and the commit would be sent twice.
                 if self._send_tasks:
                     await asyncio.wait(self._send_tasks.values(), timeout=_SHUTDOWN_TIMEOUT_S)
 
-    async def _claim_due(self, tasks: asyncio.TaskGroup) -> None:
-        now, flushed, was_idle = self._clock.now(), self._flushed, not self._send_tasks
-        waiting = await self._store.read(
-            lambda tx: tx.notifications.list_due(now, _CLAIM_BATCH_SIZE, include_open=flushed is not None)
-        )
+    async def _claim_due(self, tasks: asyncio.TaskGroup) -> float | None:
+        """Start sending the due notifications. Return the seconds until the next check, or `None` if none is needed."""
+        now = self._clock.now()
+        flushed = self._flushed
+        was_idle = not self._send_tasks
+
+        def read(tx: Transaction) -> tuple[Sequence[NotificationRow], datetime | None]:
+            due = tx.notifications.list_due(now, _CLAIM_BATCH_SIZE, include_open=flushed is not None)
+            return due, tx.notifications.get_next_try_after(now)
+
+        waiting, next_try_at = await self._store.read(read)
         if flushed is not None:
             waiting = [notification for notification in waiting if notification.id not in flushed]
             if was_idle and not waiting:
@@ -182,6 +190,10 @@ class NotificationSender:
                 break
             if notification.id not in self._send_tasks and (flushed is not None or self._can_claim(notification)):
                 await self._claim(notification, tasks)
+        delays_s = [] if next_try_at is None else [(next_try_at - self._clock.now()).total_seconds()]
+        if any(notification.id not in self._send_tasks for notification in waiting):
+            delays_s.append(_CLAIM_CHECK_INTERVAL_S)
+        return min(delays_s, default=None)
 
     def _can_claim(self, notification: NotificationRow) -> bool:
         """Return whether this process may send a notification.

@@ -18,6 +18,7 @@ from warrener.broker.factory import use_or_open_broker
 from warrener.config.settings import Settings
 from warrener.core.ids import new_token
 from warrener.membership.factory import open_membership
+from warrener.membership.static import StaticMembership
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service
@@ -52,6 +53,8 @@ async def run(settings: Settings, broker: Broker | None = None, *, ui_url: str |
             asyncio.TaskGroup() as tasks,
         ):
             log.info("watching members and alerts", host=settings.host)
+            if settings.has_memory_broker and isinstance(membership, StaticMembership):
+                await asyncio.Event().wait()  # A local server has no members to publish, and no broker that could fail.
             service = MembershipPublisher(
                 membership=membership, broker=connection, process_id=process_id, rng=rng, listener=listener
             )

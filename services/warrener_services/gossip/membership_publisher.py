@@ -72,11 +72,14 @@ class MembershipUpdateBuffer:
         return events
 
     def mark_stale(self) -> None:
-        """Stop publishing until Serf is available again, so that an outdated list is not mistaken for a current one."""
+        """Withhold the members until Serf is available again, so that an outdated list is not taken for a current one.
+
+        An empty update becomes due instead, because only publishing shows whether the broker works.
+        """
         self._is_current = False
         self._changed.clear()
         self._snapshot_due = False
-        self._due.clear()
+        self._due.set()
 
     def request_snapshot(self) -> None:
         """Make the next update contain the complete member list. Do nothing while that list is out of date."""
@@ -175,8 +178,8 @@ class MembershipPublisher:
         self._request_queue = get_control_queue(process_id, "heartbeat-request")
         self._buffer = MembershipUpdateBuffer()
         self._listener = listener or HealthListener()
-        self._membership_outage = OutageTracker("gossip", self._listener)
-        self._broker_outage = OutageTracker("broker", self._listener)
+        self._membership_outage = OutageTracker("gossip", self._listener, main_caller="watching")
+        self._broker_outage = OutageTracker("broker", self._listener, main_caller="publishing")
 
     async def run(self) -> None:
         """Run until cancelled. Unpublished updates are then lost, which is harmless."""
@@ -205,7 +208,6 @@ class MembershipPublisher:
             except MembershipUnavailableError as error:
                 self._membership_outage.record_failure("watching", error)
             self._buffer.mark_stale()
-            self._broker_outage.clear_caller("publishing")
             await backoff.wait()
 
     def _handle_change(self, change: MembershipChange) -> None:
@@ -231,9 +233,7 @@ class MembershipPublisher:
                 await self._publish(update)
             except BrokerUnavailableError as error:
                 declared = False
-                # With nothing to publish, this loop would never notice that the broker has recovered.
-                if self._buffer.is_current:
-                    self._broker_outage.record_failure("publishing", error)
+                self._broker_outage.record_failure("publishing", error)
                 await backoff.wait()
                 self._buffer.request_snapshot()  # The snapshot includes the changes that could not be published.
             else:

@@ -98,6 +98,15 @@ async def test_missed_deadline_is_reported_once(store: SqlStore) -> None:
     assert await poll_and_store(monitor, store, seconds=65) == []
 
 
+@pytest.mark.parametrize(("deadline_s", "idle_s"), [(20, 20), (3600, 60)])
+async def test_monitor_sleeps_until_the_next_deadline_or_for_a_minute(
+    store: SqlStore, deadline_s: int, idle_s: int
+) -> None:
+    await add(store, 1, deadline_at=NOW + timedelta(seconds=deadline_s))
+
+    assert await make_monitor(store).get_idle_time(NOW) == timedelta(seconds=idle_s)
+
+
 async def test_run_is_reported_stuck_until_it_makes_progress(store: SqlStore) -> None:
     run = await add(store, 1)
     monitor = make_monitor(store)

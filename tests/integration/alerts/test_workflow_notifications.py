@@ -30,6 +30,7 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.run_commands import OPERATOR_CANCEL_DETAIL, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.ordering import NEVER
 from warrener_services.alerts.channels import NotificationChannels, WebhookSender
 from warrener_services.alerts.processor import AlertProcessor
@@ -140,6 +141,28 @@ async def test_shared_server_notifies_only_confirmed_addresses_and_allowed_hosts
         (pending,) = await deliver(harness, settings)
     assert (mail.recipients, web.posts) == ([ADA], [])
     assert "WARRENER_STAGE_HOSTS" in pending.outcome
+
+
+@pytest.mark.parametrize(
+    ("address", "recipient", "subject"),
+    [(ADA, ADA, "2 tasks failed"), (None, EVE, "Owner without an email address: me")],
+)
+async def test_failed_tasks_go_to_their_owner_and_administrators_only_learn_of_a_missing_address(
+    tmp_path: Path, address: str | None, recipient: str, subject: str
+) -> None:
+    harness = SchedulerHarness()
+    worker = FakeWorker("w1")
+    harness.add_workers(worker)
+    harness.transact(lambda tx: tx.email_addresses.put(EmailAddressRow("me", address, None, None, harness.now)))
+    for key in ("a", "b"):
+        harness.submit({"load": call()}, RunSubmission(key=key))
+        harness.deliver(worker.report(harness.last_dispatch("load"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
+    async with run_mail_server() as mail:
+        settings = make_settings(tmp_path, mail_servers=(f"plain://127.0.0.1:{mail.port}",), mail_to=(EVE,), **SHARED)
+        assert await deliver(harness, settings) == []
+
+    assert mail.recipients == [recipient]
+    assert mail.mails[0]["Subject"] == f"[warrener] {subject}"
 
 
 async def test_webhook_connects_to_the_checked_address_and_follows_no_redirect(tmp_path: Path, web: WebServer) -> None:

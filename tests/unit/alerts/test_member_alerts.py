@@ -84,6 +84,28 @@ def test_flapping_member_raises_one_alert_until_stable() -> None:
     assert list_alerts(alerts, MembershipEventType.FAILED, 3600) == [(AlertKind.MEMBER_FAILED, False)]
 
 
+def test_flapping_member_does_not_become_stable_while_serf_is_unavailable() -> None:
+    alerts = MembershipAlertTracker()
+    for n in range(3):
+        list_alerts(alerts, MembershipEventType.FAILED, n)
+        list_alerts(alerts, MembershipEventType.RECOVERED, n)
+    alerts.pause()
+    assert alerts.collect_stabilized(NOW + timedelta(minutes=20)) == []
+    alerts.resume(NOW + timedelta(minutes=20))
+    assert alerts.collect_stabilized(NOW + timedelta(minutes=24)) == []
+    assert alerts.get_next_due_time() == NOW + timedelta(minutes=25)
+
+
+def test_flapping_alert_from_before_restart_is_resolved_once_member_is_stable() -> None:
+    alerts = MembershipAlertTracker()
+    list_alerts(alerts, MembershipEventType.JOINED)
+    list_alerts(alerts, MembershipEventType.FAILED, 60)
+    list_alerts(alerts, MembershipEventType.RECOVERED, 70)
+    assert alerts.collect_stabilized(NOW + timedelta(minutes=5)) == []
+    (resolution,) = alerts.collect_stabilized(NOW + timedelta(minutes=6))
+    assert (resolution.kind, resolution.resolved) == (AlertKind.MEMBER_FLAPPING, True)
+
+
 def test_flapping_member_that_stays_down_is_reported_as_failed() -> None:
     alerts = MembershipAlertTracker()
     for n in range(3):

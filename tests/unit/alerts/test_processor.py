@@ -3,140 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
-from datetime import datetime, timedelta
+from contextlib import suppress
+from datetime import timedelta
 from email.message import EmailMessage
 from pathlib import Path
-from random import Random
-from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.background import run_in_background
-from tests.support.inline_sqlite import InlineSqliteDriver
-from tests.support.scheduler_harness import memory_engine
-from tests.support.worker_harness import LoopClock, run_in_virtual_time
-from warrener.broker.memory import MemoryBroker
+from tests.support.alerting import SETTINGS, AlertingTestbed, FlakyStore, hang, make_send_result, refuse, send_succeeds
+from tests.support.worker_harness import run_in_virtual_time
 from warrener.config.settings import Settings
-from warrener.core.clock import DatabaseSyncedClock
-from warrener.core.errors import StoreUnavailableError
-from warrener.db.changes import ChangeSet
-from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
-from warrener.db.store import SqlStore
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.alerts.channels import NotificationChannels, WebhookSender
 from warrener_services.alerts.grouping import IncidentDigest
-from warrener_services.alerts.processor import AlertProcessor
-from warrener_services.alerts.routing import load_alert_router
-from warrener_services.alerts.smtp import NotificationSendResult, SendStatus
+from warrener_services.alerts.smtp import NotificationSendResult
 
 pytestmark = pytest.mark.expensive
 
 HOST_FAILED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
 HOST_RECOVERED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
-SETTINGS = Settings(mail_to=("ada@example.org",), alert_window=timedelta(minutes=5))
 
 
 def failed(n: int) -> Alert:
     return Alert(AlertKind.TASK_FAILED, f"run/{n}", f"{n} failed")
-
-
-async def make_send_result(verdict: SendStatus) -> NotificationSendResult:
-    return NotificationSendResult(verdict, "as the test says")
-
-
-async def send_succeeds() -> NotificationSendResult:
-    return await make_send_result("sent")
-
-
-class FakeMailChannel:
-    """Records every email, and returns the result of `act`, which reports success by default."""
-
-    sender = "warrener@lab.example"
-
-    def __init__(self) -> None:
-        self.mails: list[tuple[float, EmailMessage]] = []
-        self.act: Callable[[EmailMessage], Awaitable[NotificationSendResult]] = lambda _: send_succeeds()
-
-    async def send(self, mail: EmailMessage, recipient: str) -> NotificationSendResult:
-        self.mails.append((asyncio.get_running_loop().time(), mail))
-        return await self.act(mail)
-
-    @property
-    def subjects(self) -> list[str]:
-        return [mail["Subject"].removeprefix("[warrener] ") for _, mail in self.mails]
-
-    @property
-    def send_times(self) -> list[float]:
-        return [moment for moment, _ in self.mails]
-
-
-class AlertingTestbed:
-    """Creates alert processors that share one database, broker and email channel."""
-
-    def __init__(self) -> None:
-        self.database = memory_engine()
-        self.store = SqlStore(InlineSqliteDriver(self.database))
-        self.broker = MemoryBroker()
-        self.mail = FakeMailChannel()
-        self.clock = LoopClock()
-
-    async def time_of_day(self) -> datetime:
-        return self.clock.now()
-
-    def make_processor(
-        self,
-        process_id: str = "processor-1",
-        store: Any = None,
-        settings: Settings = SETTINGS,
-        ahead: timedelta = timedelta(),
-    ) -> AlertProcessor:
-        """Create an alert processor on a host whose clock is off by `ahead`."""
-        routes = load_alert_router(settings)
-        own = LoopClock()
-        own.ahead_s = ahead.total_seconds()
-        clock = DatabaseSyncedClock(own, self.time_of_day)
-        return AlertProcessor(
-            routes,
-            NotificationChannels(self.mail, WebhookSender(settings, routes.webhooks)),  # type: ignore[arg-type]
-            store=store or self.store,
-            broker=self.broker,
-            clock=clock,
-            rng=Random(process_id),
-            process_id=process_id,
-            host="here",
-            shards=4,
-        )
-
-    @asynccontextmanager
-    async def running(self, *processors: AlertProcessor) -> AsyncIterator[None]:
-        try:
-            async with run_in_background(*(processor.run() for processor in processors)):
-                yield
-        finally:
-            await self.close()
-
-    async def close(self) -> None:
-        await self.broker.close()
-        self.database.dispose()
-
-    async def write_alerts(self, *alerts: Alert) -> None:
-        """Write alerts to the store, as a scheduler does."""
-        await self.store.migrate(shards=4)
-        await self.store.transact(
-            lambda tx: tx.write(ChangeSet(alerts=[(alert, self.clock.now()) for alert in alerts]))
-        )
-
-    async def alerts(self) -> Sequence[AlertRow]:
-        return await self.store.read(lambda tx: tx.alerts.list(AlertFilter()))
-
-    async def list_unsent(self) -> Sequence[NotificationRow]:
-        """Return the notifications that have not been sent yet."""
-        return await self.store.read(lambda tx: tx.notifications.list_due(self.clock.now() + timedelta(days=1), 100))
 
 
 # ── Alerts received through the broker ──
@@ -220,32 +110,6 @@ def test_corrupt_alert_row_does_not_block_other_notifications() -> None:
 
 
 # ── Database outages ──
-
-
-class FlakyStore:
-    """Wraps a store, and awaits `sick[method]` before each call, so that a test can make a method fail or hang."""
-
-    def __init__(self, store: SqlStore) -> None:
-        self._store = store
-        self.faults: dict[str, Callable[[], Awaitable[None]]] = {}
-        self.call_counts: Counter[str] = Counter()
-
-    def __getattr__(self, method: str) -> Any:
-        async def make_request(*args: Any, **named: Any) -> Any:
-            self.call_counts[method] += 1
-            if method in self.faults:
-                await self.faults[method]()
-            return await getattr(self._store, method)(*args, **named)
-
-        return make_request
-
-
-async def refuse() -> None:
-    raise StoreUnavailableError("no space is left")
-
-
-async def hang() -> None:
-    await asyncio.sleep(10_000)
 
 
 @pytest.mark.slow
@@ -437,7 +301,7 @@ def test_notification_overdue_after_restart_waits_until_quiet_hours_end(tmp_path
         # Virtual time starts at midnight.
         file.write_text('routes: [{to: ada@example.org, quiet: {from: "00:05", to: "00:20"}}]')
         settings = Settings(alert_routes=file)
-        processor = asyncio.create_task(testbed.make_processor(settings=settings).run())
+        processor = asyncio.create_task(testbed.make_processor(settings=settings, is_local_server=True).run())
         await asyncio.sleep(250)
         await testbed.write_alerts(failed(1))
         await asyncio.sleep(5)
@@ -626,5 +490,25 @@ def test_shutdown_waits_at_most_five_seconds_for_email() -> None:
             await processor
         assert asyncio.get_running_loop().time() - before_s == 5
         await testbed.close()
+
+    run_in_virtual_time(main)
+
+
+# ── Waiting ──
+
+
+def test_local_server_sleeps_between_its_checks_until_an_alert_is_committed() -> None:
+    async def main() -> None:
+        testbed = AlertingTestbed()
+        testbed.has_scheduler = False
+        store = FlakyStore(testbed.store)
+        async with testbed.running(testbed.make_processor(store=store, is_local_server=True)):
+            await asyncio.sleep(61)
+            store.call_counts.clear()
+            await asyncio.sleep(50)
+            assert store.call_counts == {}
+            await testbed.write_alerts(HOST_FAILED)
+            await asyncio.sleep(1)
+            assert testbed.mail.subjects == ["Host failed: host-1"]
 
     run_in_virtual_time(main)

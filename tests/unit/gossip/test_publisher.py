@@ -125,10 +125,14 @@ class GossipTestbed:
         self.gossip.script.put_nowait(MembershipChange(members, is_snapshot=full))
 
     async def next_message(self) -> MembershipUpdate:
-        async with asyncio.timeout(10):
-            (delivery,) = await self.subscription.receive(1)
-        await self.subscription.ack([delivery])
-        return decode(delivery.kind, delivery.body, MembershipUpdate)
+        """Return the next update, skipping the empty ones that are published while Serf is unavailable."""
+        while True:
+            async with asyncio.timeout(10):
+                (delivery,) = await self.subscription.receive(1)
+            await self.subscription.ack([delivery])
+            update = decode(delivery.kind, delivery.body, MembershipUpdate)
+            if update.members or update.is_snapshot:
+                return update
 
     async def call(self) -> None:
         body = encode(HeartbeatRequest())
@@ -256,29 +260,34 @@ async def test_broker_outage_is_logged_once_and_followed_by_snapshot():
     assert [line["log_level"] for line in about] == ["warning", "info"]
 
 
-async def test_broker_outage_is_cleared_when_there_is_nothing_to_publish():
+async def test_broker_outage_lasts_through_membership_outage_until_publishing_succeeds():
     with capture_logs() as logs:
+
+        def list_broker_levels() -> list[str]:
+            return [line["log_level"] for line in logs if line.get("component") == "broker"]
+
         async with GossipTestbed().running() as world:
             world.emit_change(A, B, full=True)
             await world.next_message()
             world.broker.refuse_publishing = 1_000_000
             world.emit_change(B_FAILED)
             await world.broker.refused.acquire()
-            world.gossip.script.put_nowait(
-                MembershipUnavailableError("gone")
-            )  # From now on there is nothing to publish.
-            await wait_until(lambda: len([line for line in logs if line.get("component") == "broker"]) >= 2)
+            world.gossip.script.put_nowait(MembershipUnavailableError("gone"))
             await wait_until(lambda: world.gossip.begun >= 2)
-    assert [line["log_level"] for line in logs if line.get("component") == "broker"] == ["warning", "info"]
+            assert list_broker_levels() == ["warning"]
+            world.broker.refuse_publishing = 0
+            world.gossip.script.put_nowait(MembershipUnavailableError("still gone"))
+            await wait_until(lambda: list_broker_levels() == ["warning", "info"])
 
 
-def test_component_is_available_once_no_active_caller_is_failing():
-    tracker = OutageTracker("broker", listener := RecordingListener())
-    tracker.clear_caller("publishing")  # This caller has not reported anything yet.
+def test_component_is_available_once_main_caller_has_succeeded_and_none_is_failing():
+    listener = RecordingListener()
+    tracker = OutageTracker("broker", listener, main_caller="publishing")
+    tracker.record_success("listening")
     assert listener.received == []
     tracker.record_failure("publishing", BrokerUnavailableError("x"))
     tracker.record_failure("listening", BrokerUnavailableError("x"))
-    tracker.clear_caller("publishing")
+    tracker.record_success("publishing")
     assert listener.received == ["away", "away"]
     tracker.record_success("listening")
     assert listener.received == ["away", "away", "back"]
@@ -312,11 +321,9 @@ async def test_stale_snapshot_is_not_published():
     publisher.apply_change(MembershipChange([A], is_snapshot=True))
     publisher.mark_stale()
     publisher.request_snapshot()
-    waiting = asyncio.ensure_future(publisher.wait_for_update())
-    await asyncio.sleep(0)
-    assert not waiting.done()
+    assert await publisher.wait_for_update() == MembershipChange((), is_snapshot=False)
     publisher.apply_change(MembershipChange([A, B], is_snapshot=True))
-    assert await waiting == MembershipChange((A, B), is_snapshot=True)
+    assert await publisher.wait_for_update() == MembershipChange((A, B), is_snapshot=True)
 
 
 def test_oversized_snapshot_is_split_into_partial_updates():

@@ -43,10 +43,10 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 353),
-        ("scheduler", 413),
-        ("gossip", 287),
-        ("job_submission", 234),
+        ("gateway", 354),
+        ("scheduler", 415),
+        ("gossip", 290),
+        ("job_submission", 235),
         ("env_setup", 170),
         ("data_staging", 206),
     ],

@@ -307,6 +307,14 @@ class NotificationQueries(BaseQueries):
         query = query.order_by(notifications.c.webhook.is_not(None), notifications.c.next_try_at)
         return self._fetch_all(NotificationRow, query.limit(limit))
 
+    def get_next_try_after(self, now: datetime) -> datetime | None:
+        """Return when the first pending notification that is not due yet becomes due, or `None` if there is none."""
+        query = select(func.min(notifications.c.next_try_at))
+        found: datetime | None = self._connection.scalar(
+            query.where(notifications.c.ended_at.is_(None), notifications.c.next_try_at > now)
+        )
+        return found
+
     def list_undelivered(self, since: datetime, limit: int) -> Sequence[NotificationRow]:
         """Return the notifications whose delivery has failed so far, unless no alert has occurred after `since`."""
         query = select(notifications).where(notifications.c.ended_at.is_(None), notifications.c.tries > 0)

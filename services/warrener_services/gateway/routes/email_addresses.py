@@ -19,8 +19,11 @@ from warrener.core.field_types import SanitizeForStorage, validate_email_address
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
+from warrener.db.commit_events import CommitTopic
 from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, EmailAddressRow, NotificationRow
 from warrener.messages.base import NameText
+from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 
@@ -71,6 +74,7 @@ async def set_email_address(
             new_token(gateway.rng), *_get_group_key(new), dump_json({"code": code}), now, now, now, 0.0
         )
         tx.notifications.add([email])
+        tx.topics.add(CommitTopic.ALERTS)
         return _build_views(tx, [new], now)[0]
 
     return await gateway.write(write)
@@ -89,6 +93,9 @@ async def confirm_email_address(request: ConfirmEmailAddressRequest, gateway: Ga
                 "`warrener admin emails set` sends a new one"
             )
         tx.email_addresses.put(replace(found, address=found.pending_address, pending_address=None, code_digest=None))
+        text = f"{found.owner} has confirmed an email address."
+        resolution = Alert(AlertKind.OWNER_UNREACHABLE, found.owner, text, resolved=True)
+        tx.write(ChangeSet(alerts=[(resolution, gateway.clock.now())]))
         return EmailAddressView(owner=found.owner, address=found.pending_address)
 
     return await gateway.write(write)
