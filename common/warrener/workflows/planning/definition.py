@@ -92,6 +92,7 @@ from warrener.workflows.spec.schedule import parse_schedule, validate_schedule_p
 from warrener.workflows.spec.secrets import extract_secrets, validate_secret_params
 from warrener.workflows.spec.software import merge_software
 from warrener.workflows.spec.task import TaskSpec, apply_inheritance, get_limit_family
+from warrener.workflows.spec.task_parser import find_unretried_defaults
 from warrener.workflows.spec.template_checks import (
     find_constant_date_formats,
     find_unrendered_templates,
@@ -476,6 +477,8 @@ def _parse_definition(
         if workflow is not None and not problems:
             variables = {task.name: task.item_rule.names for task in workflow.tasks if task.item_rule.variables}
             problems.extend(find_unrendered_templates(definition, variables))
+            for task in workflow.tasks:
+                problems.extend(find_unretried_defaults(task))
         validate_constant_templates(tasks, eval_budget, problems)
         _validate_schedule_and_trigger(
             definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None

@@ -16,7 +16,13 @@ from pydantic import ValidationError
 
 from warrener.core import task_queues
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import GENERATED_TASK_PREFIX, MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
+from warrener.core.task_kinds import (
+    GENERATED_TASK_PREFIX,
+    MAP_GROUP_SUFFIX,
+    SITE_BOUND_KINDS,
+    WORKERLESS_KINDS,
+    TaskKind,
+)
 from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
@@ -143,17 +149,8 @@ class TaskKindSpecParser:
 
     def validate_retry_causes(self, policy: RetryPolicy, retry: Json, path: JsonPath, *, has_auto_memory: bool) -> None:
         """Check that the task retries the cause of each entry in its own `retries.grow` and `retries.change`."""
-        if not isinstance(retry, dict) or (policy.on is None and not policy.not_on):
-            return
-        if has_auto_memory and policy.on is not None:  # `memory: auto` retries this cause unless `not_on` lists it.
-            policy = policy.model_copy(update={"on": (*policy.on, "oom")})
-        entries = [("grow", name, cause) for cause, name in RESOURCE_BY_CAUSE.items() if getattr(policy.grow, name, 0)]
-        for setting, key, cause in (*entries, *(("change", cause, cause) for cause in policy.change)):
-            if setting in retry and not policy.may_retry(cause):
-                message = (
-                    f"has no effect, because '{cause}' is not retried; "
-                    f"add '{cause}' to retries.on, or remove it from retries.not_on"
-                )
+        for setting, key, message in _find_unretried_entries(policy, has_auto_memory=has_auto_memory):
+            if isinstance(retry, dict) and setting in retry:
                 self.problems.append(ValidationProblem((*path, "retries", setting, key), message))
 
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
@@ -514,6 +511,42 @@ def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.Tas
     if kind is TaskKind.CALL:
         return task_queues.get_app_queue(spec["function"].partition(".")[0])
     return task_queues.get_target_queue(kind, spec.get("target"))
+
+
+def _find_unretried_entries(policy: RetryPolicy, *, has_auto_memory: bool) -> Iterator[tuple[str, str, str]]:
+    """Yield `grow` or `change`, the key and a message, for each entry whose cause the policy does not retry."""
+    if policy.on is None and not policy.not_on:
+        return
+    if has_auto_memory and policy.on is not None:  # `memory: auto` retries this cause unless `not_on` lists it.
+        policy = policy.model_copy(update={"on": (*policy.on, "oom")})
+    entries = [("grow", name, cause) for cause, name in RESOURCE_BY_CAUSE.items() if getattr(policy.grow, name, None)]
+    changes = [("change", cause, cause) for cause in policy.change]
+    for setting, key, cause in (*entries, *changes):
+        if not policy.may_retry(cause):
+            advice = f"add '{cause}' to retries.on, or remove it from retries.not_on"
+            yield setting, key, f"has no effect, because '{cause}' is not retried; {advice}"
+
+
+def find_unretried_defaults(task: TaskSpec) -> Iterator[ValidationProblem]:
+    """Report each entry of `retries.grow` and `retries.change` that a valid task gets from `defaults` in vain.
+
+    The workflow's `grow` concerns only the tasks that set the resource. A child run is not checked, because it gets
+    its parent's defaults only when it starts, which is too late to reject them.
+    """
+    policy = task.policy
+    if policy.outer_workflows:
+        return
+    has_auto_memory = policy.auto_memory is not None
+    resources = task.spec.get("resources")
+    has_resource = {
+        "memory": has_auto_memory or (isinstance(resources, dict) and "memory" in resources),
+        "timeout": policy.timeout_s is not None and task.kind not in WORKERLESS_KINDS,
+    }
+    for setting, key, message in _find_unretried_entries(policy.retries, has_auto_memory=has_auto_memory):
+        if setting == "change" or has_resource[key]:
+            empty = "null" if setting == "grow" else "{}"
+            advice = f"It comes from defaults; to exempt the task, give it retries: {{{setting}: {empty}}}"
+            yield ValidationProblem(("tasks", task.name, "retries", setting, key), f"{message}. {advice}")
 
 
 def _get_memory_growth(grow: RetryResourceGrowth | None) -> RetryResourceGrowth:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
@@ -62,6 +64,9 @@ def parse_with_retries(default, own, memory="1GiB"):
         (2, {"on": ["exit:4"], **change_after("exit:3")}, "tasks.a.retries.change", "exit:3"),
         (2, {"not_on": ["exit:3"], **change_after("exit:3")}, "tasks.a.retries.change", "exit:3"),
         ({"on": ["exit"]}, MORE_MEMORY, "tasks.a.retries.grow.memory", "oom"),
+        ({"on": ["exit"], **MORE_MEMORY}, 2, "tasks.a.retries.grow.memory", "oom"),
+        (MORE_MEMORY, {"not_on": ["oom"]}, "tasks.a.retries.grow.memory", "oom"),
+        ({"on": ["exit"], **change_after("oom")}, 2, "tasks.a.retries.change.oom", "oom"),
     ],
 )
 def test_adjustment_for_a_cause_that_is_not_retried_is_rejected(default, own, location, cause):
@@ -80,11 +85,25 @@ def test_adjustment_for_a_cause_that_is_not_retried_is_rejected(default, own, lo
         (2, {"on": ["exit:3"], **change_after("exit")}),
         (2, {"on": ["after"], **change_after("exit:3")}),
         (2, {"not_on": ["exit:3"], **change_after("exit")}),
-        (MORE_MEMORY, {"not_on": ["oom"]}),
+        (MORE_MEMORY, {"not_on": ["oom"], "grow": None}),
+        (change_after("oom"), {"not_on": ["oom"], "change": {}}),
     ],
 )
-def test_adjustment_is_accepted_if_it_can_apply_or_is_inherited(default, own):
+def test_adjustment_is_accepted_if_it_can_apply_or_is_removed(default, own):
     parse_with_retries(default, own)
+
+
+def test_default_growth_does_not_concern_a_task_without_the_resource():
+    defaults = {"retries": {"on": ["exit"], "grow": {"memory": "2x", "timeout": "2x"}}}
+    WorkflowDefinition.parse({"workflow": "w", "defaults": defaults, "tasks": {"a": {"shell": "true"}}})
+
+
+def test_stored_definition_with_ineffective_defaults_still_loads():
+    defaults = {"timeout": 60, "retries": {"on": ["exit"], **MORE_TIME}}
+    definition = {"workflow": "w", "defaults": defaults, "tasks": {"a": {"shell": "true"}}}
+    with pytest.raises(InvalidWorkflowError, match="It comes from defaults"):
+        WorkflowDefinition.parse(definition)
+    assert WorkflowDefinition.load_stored(json.dumps(definition)).name == "w"
 
 
 def test_automatic_memory_grows_unless_not_on_excludes_it():
