@@ -8,7 +8,9 @@ import sys
 from html import escape
 from pathlib import Path
 
+from warrener.client.state_directory import create_state_dir
 from warrener.core import system
+from warrener.core.errors import InvalidSettingsError
 from warrener_services.cli.formatting.terminal import print_stderr
 
 _REDIRECT_FILE = "login.html"
@@ -33,7 +35,7 @@ def open_browser(url: str, state: Path) -> None:
         return
     path = (state / _REDIRECT_FILE).absolute()
     try:
-        state.mkdir(parents=True, exist_ok=True, mode=0o700)
+        create_state_dir(state)
         path.unlink(missing_ok=True)
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
             file.write(_REDIRECT_PAGE.format(url=escape(url)))
@@ -46,5 +48,5 @@ def open_browser(url: str, state: Path) -> None:
             start_new_session=True,
             check=False,
         )
-    except OSError as error:
+    except (OSError, InvalidSettingsError) as error:
         print_stderr(f"warning: cannot open a browser ({error}); open the link yourself")

@@ -17,7 +17,8 @@ def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
 
     Args:
         settings_class: `Settings` or a subclass.
-        opens_state: Whether the command uses the state directory, which then must not be in use on another host.
+        opens_state: Whether the command uses the state directory, which then must not be in use on another host. That
+            of a project is created if necessary.
 
     Raises:
         InvalidSettingsError: If a setting is invalid, or if the state directory is in use on another host.
@@ -29,6 +30,10 @@ def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
     configuration = load_configuration()
     state = None if is_gateway_configured(configuration) else find_state_dir(configuration)
     settings = configuration.read_settings(settings_class, **({"state": state} if state else {}))
+    is_named_by_project = configuration.is_untrusted("state")
+    if opens_state and state and (state.name == states.STATE_DIR_NAME or is_named_by_project) and not state.exists():
+        # Otherwise it would be created as the parent of another directory, and a server would reject its permissions.
+        states.create_state_dir(state, is_named_by_project=is_named_by_project)
     if not opens_state or not os.access(settings.state / states.SERVER_LOCK, os.W_OK):
         return settings
     with states.hold_start_lock(settings.state):
