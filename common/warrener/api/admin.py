@@ -194,6 +194,11 @@ class ApplyRequest(AttributedRequest):
     """A request to create or replace the objects that a file defines."""
 
     file: dict[str, Json] = Field(description="One section for each kind, such as `limits`, with definitions by name.")
+    prune: bool = Field(
+        default=False,
+        description="Whether to also delete the limits, settings, targets and applications that the file's sections "
+        "omit. A file with `server` or `projects` counts as having every section.",
+    )
     dry_run: bool = Field(default=False, description="Whether to only report what would change.")
 
 
@@ -207,11 +212,11 @@ class ObjectChange(ResponseModel):
 
 
 class ApplyResponse(ResponseModel):
-    """The outcome for each object that a request has defined."""
+    """The outcome for each object that a request has defined or deleted."""
 
     changes: ResponseList[ObjectChange]
     omitted: ResponseList[LongString] = Field(
-        default=[], description="A sentence for each project, pool and privileged user that the request does not name."
+        default=[], description="With `prune`, a sentence for each object that stays, although the file omits it."
     )
     dry_run: bool = False
 

@@ -261,7 +261,7 @@ def load_active_targets(tx: Transaction, cached: ActiveTargetsConfig) -> ActiveT
     """Return the current targets file, which is usually the cached one. Raise `ValueError` if it is unreadable."""
     if cached is not NO_ACTIVE_TARGETS and tx.targets.get_version() == cached.version:
         return cached
-    row = tx.targets.get_latest()
+    row = tx.targets.get_effective()
     if row is None:
         return ActiveTargetsConfig()
     try:

@@ -1,8 +1,10 @@
-"""Applying a file is atomic and idempotent, and a dry run reports what applying does."""
+"""Applying a file is atomic and idempotent, a dry run reports what applying does, and pruning forgets earlier files."""
 
 from __future__ import annotations
 
 import re
+from datetime import UTC, datetime
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -10,9 +12,11 @@ import pytest
 import yaml
 
 from tests.support.doc_examples import ROOT
+from tests.support.gateway import make_settings, run_gateway
 from warrener.api.kinds import KINDS, list_kinds
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError, NotFoundError
+from warrener.db.base import Store
 
 DEFINITIONS: dict[str, list[Any]] = {
     "user": [{}, {"admin": True}],
@@ -70,6 +74,93 @@ async def test_sequence_of_files_behaves_like_updates_of_a_dictionary(client: As
             await client.get(key)
 
 
+def generate_installation_file(rng: Random) -> dict[str, Any]:
+    """Return a file in which any section but `projects`, and any object, may be missing."""
+    file: dict[str, Any] = {"projects": {}}
+    for kind, definitions in DEFINITIONS.items():
+        names = NAMES.get(kind, ["a", "default"])
+        section = {name: rng.choice(definitions) for name in names if rng.random() < 0.6}
+        if section:
+            file[KINDS[kind].plural] = section[""] if kind == "policy" else section
+    for name, project in file["projects"].items():
+        file["projects"][name] = project | {"members": {rng.choice(["bob", "eve"]): "viewer"}}
+    if rng.random() < 0.5:
+        file["allow_any_options"] = True
+    return file
+
+
+async def read_objects(client: AsyncClient) -> dict[str, Any]:
+    """Return the state by `KIND/NAME`, without history, and without a user's own choice of a default project."""
+    targets = (await client.get("targets")).file
+    found = {"targets": targets, "policy": (await client.get("policy")).file}
+    views = {kind: await client.get(f"{kind}s") for kind in ("limit", "setting", "source", "subscription")}
+    views |= {"user": await client.list_users(), "pool": await client.list_pools()}
+    views["project"] = await client.list_projects()
+    for kind, items in views.items():
+        for item in items:
+            fields = item.model_dump(exclude={"at", "created_at", "version", "offset", "default_project"})
+            found[f"{kind}/{item.name}"] = fields
+    for project in views["project"]:
+        found[f"members/{project.name}"] = await client.list_project_members(project.name)
+    return found
+
+
+@pytest.mark.slow
+async def test_state_after_an_installation_file_is_independent_of_earlier_files(
+    client: AsyncClient, tmp_path: Path
+) -> None:
+    rng = Random(1)
+    for number in range(15):
+        await client.apply(generate_installation_file(rng), prune=number % 3 > 0)  # Commands do not prune.
+        file = generate_installation_file(rng)
+        async with run_gateway(make_settings(tmp_path / f"new{number}")) as new_client:
+            await new_client.apply(file, prune=True)
+            expected = await read_objects(new_client)
+
+        before = await read_objects(client)
+        predicted = await client.apply(file, prune=True, dry_run=True)
+        assert await read_objects(client) == before
+        applied = await client.apply(file, prune=True)
+        found = await read_objects(client)
+
+        assert applied.changes == predicted.changes
+        deleted = {change.object for change in applied.changes if change.outcome == "deleted"}
+        assert before.keys() - found.keys() <= deleted | {"limit/quota:ada"}  # That limit is part of the policy.
+        noted = {text.split()[0] for text in applied.omitted}
+        differing = {key for key in found | expected if found.get(key) != expected.get(key)}
+        without_rights = {key for key in differing if key.startswith("user/") and not found[key]["is_admin"]}
+        assert {key.replace("members/", "project/") for key in differing - without_rights} <= noted
+        assert {key.partition("/")[0] for key in noted} <= {"user", "project", "pool", "source", "subscription"}
+        assert differing.isdisjoint({"project/default", "pool/default"})
+
+
+async def test_partial_file_replaces_only_its_own_sections(client: AsyncClient) -> None:
+    await client.apply({"limits": {"a": 1, "b": 2}, "settings": {"log": "debug"}, "targets": {"hpc": {}}})
+    applied = await client.apply({"limits": {"b": 2}, "settings": None}, prune=True)
+    assert [(change.object, change.outcome, change.differences[:1]) for change in applied.changes] == [
+        ("limit/b", "unchanged", []),
+        ("limit/a", "deleted", ["- maximum: 1"]),
+        ("setting/log", "deleted", ['- value: "debug"']),
+    ]
+    assert (await client.get("targets")).file == {"targets": {"hpc": {}}}
+
+
+async def test_limit_that_the_policy_uses_cannot_leave_the_installation_file(client: AsyncClient) -> None:
+    file = {"projects": {}, "policy": {"classes": {"training": {"limits": ["gpu"]}}}}
+    await client.apply(file | {"limits": {"gpu": 1}}, prune=True)
+    with pytest.raises(InvalidWorkflowError, match=r"policy\.classes\.training\.limits"):
+        await client.apply(file, prune=True)
+
+
+async def test_default_targets_of_a_personal_server_return_with_an_empty_file(
+    client: AsyncClient, store: Store
+) -> None:
+    await store.transact(lambda tx: tx.targets.set_default({"allow_any_options": True}, datetime.now(UTC)))
+    await client.apply({"targets": {"hpc": {}}}, prune=True)
+    await client.apply({"targets": {}}, prune=True)
+    assert (await client.get("targets")).file == {"allow_any_options": True}
+
+
 async def test_documented_file_is_applied_and_audited_by_project(client: AsyncClient) -> None:
     text = (ROOT / "docs/operating/running.md").read_text().partition("```yaml")[2].partition("```")[0]
     await client.apply(yaml.safe_load(text))
@@ -98,7 +189,7 @@ async def test_file_replaces_members_and_reports_what_it_omits(client: AsyncClie
     await client.update_user("eve", is_disabled=True)
 
     projects = {"lab": {"members": {"bob": "viewer"}}, "open": {"keep_other_members": True}}
-    applied = await client.apply({"users": {"eve": {}}, "projects": projects})
+    applied = await client.apply({"users": {"eve": {}}, "projects": projects}, prune=True)
 
     events = await client.list_audit_events()
     assert any(one.project == "lab" and "- members.eve" in one.format_detail() for one in events)

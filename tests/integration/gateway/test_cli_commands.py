@@ -206,6 +206,17 @@ async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: CliInvok
     assert "did you mean 'hpc'" in str((await run_cli("admin", "get", "target/hpcc")).exception)
 
 
+async def test_setting_is_listed_with_its_age_until_it_leaves_the_file(run_cli: CliInvoker, tmp_path: Path) -> None:
+    file = tmp_path / "installation.yaml"
+    file.write_text("projects: {}\nsettings: {run_retention: 30d}")
+    await run_cli("admin", "apply", str(file))
+    table = " ".join((await run_cli("admin", "get", "settings")).stdout.split())
+    assert re.fullmatch(r"NAME VALUE VERSION CHANGED run_retention 30d 1 .* ago", table)
+    file.write_text("projects: {}")
+    assert "setting/run_retention deleted" in (await run_cli("admin", "apply", str(file))).stdout
+    assert "No overrides are set" in (await run_cli("admin", "get", "settings")).stdout
+
+
 @pytest.mark.parametrize("how", [(), ("--json",)])
 async def test_target_can_be_paused_and_resumed(run_cli: CliInvoker, tmp_path: Path, how: tuple[str, ...]) -> None:
     (file := tmp_path / "targets.yaml").write_text(TARGETS)

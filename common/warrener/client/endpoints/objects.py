@@ -36,19 +36,21 @@ class ObjectApi(ClientApiBase):
         return await self._send_verb("get", reference, project, **query)
 
     async def apply(
-        self, file: Mapping[str, Json], *, project: str | None = None, dry_run: bool = False
+        self, file: Mapping[str, Json], *, project: str | None = None, prune: bool = False, dry_run: bool = False
     ) -> api.admin.ApplyResponse:
-        """Create or replace objects, either all or none. Objects that `file` does not name are left alone.
+        """Create or replace objects, either all or none.
 
         Args:
             file: Definitions by section and name, such as `{"limits": {"gpu": 4}, "settings": {"log": "debug"}}`.
             project: The project of the sources and subscriptions, if it is not the default project.
+            prune: Whether to delete what the file omits, as `warrener admin apply` does. Otherwise, objects that the
+                file does not name are left alone.
             dry_run: Whether to only report what would change.
 
         Raises:
             InvalidWorkflowError: If a definition is invalid. Each problem starts with its path in `file`.
         """
-        body = {"by": self._owner, "file": dict(file), "dry_run": dry_run}
+        body = {"by": self._owner, "file": dict(file), "prune": prune, "dry_run": dry_run}
         return await self._post(api.admin.ApplyResponse, "/apply", body, project=project)
 
     async def delete(self, reference: str, *, project: str | None = None) -> api.admin.ObjectChange:

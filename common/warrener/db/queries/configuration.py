@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import datetime
 from functools import cache
 
@@ -82,8 +82,13 @@ class ConfigFileQueries(BaseQueries):
         return newest
 
     def get_latest(self) -> ConfigFileRow | None:
-        """Return the version that is currently in effect, if there is one."""
+        """Return the newest version, if there is one."""
         return self._fetch_first(ConfigFileRow, select(self._table).order_by(self._table.c.version.desc()))
+
+    def get_effective(self) -> ConfigFileRow | None:
+        """Return the newest version. If that is empty, it has the default's content, as if no file had been applied."""
+        row = self.get_latest()
+        return replace(row, text=dump_json(self.get_default())) if row and row.text == "{}" else row
 
     def get_default(self) -> Mapping[str, Json]:
         """Return the content of version 0, which is empty if there is none."""
@@ -91,7 +96,7 @@ class ConfigFileQueries(BaseQueries):
         return {} if row is None else json.loads(row.text)
 
     def set_default(self, content: Mapping[str, Json] | None, now: datetime) -> None:
-        """Store or remove version 0, which is in effect until a file is applied. No service may be running."""
+        """Store or remove version 0, which is in effect unless a file is applied. No service may be running."""
         self._delete(self._table, self._table.c.version == 0)
         if content is not None:
             self._connection.execute(insert(self._table), asdict(ConfigFileRow(0, dump_json(content), "default", now)))

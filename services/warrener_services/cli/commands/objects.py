@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from getpass import getpass
 from pathlib import Path
@@ -133,10 +133,11 @@ def apply(
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Create or replace the objects that a file defines.
+    """Make the installation match a file.
 
-    If anything in the file is invalid, nothing changes. Objects that the file does not name are left alone.
-    With a section `server`, root also sets up this host.
+    Limits, settings, targets and applications that a section omits are deleted. A file with `server` or `projects` is
+    the installation file, in which a missing section counts as empty. Other files change only their own sections.
+    If anything in the file is invalid, nothing changes. With a section `server`, root also sets up this host.
     """
     from warrener.core.validation_messages import find_non_json, format_path, format_problems
     from warrener.workflows.loader import build_locator, parse_yaml, read_source_file
@@ -159,7 +160,9 @@ def apply(
             apply_to_host(text, content, project, partial(_approve, dry_run=dry_run, yes=yes, as_json=as_json))
             return
         with open_client() as client:
-            applied = client.apply(content, project=project, dry_run=dry_run)
+            if not (dry_run or yes) and _is_interactive(as_json=as_json):
+                _confirm_deletions(client.apply(content, project=project, prune=True, dry_run=True).changes)
+            applied = client.apply(content, project=project, prune=True, dry_run=dry_run)
     except InvalidWorkflowError as error:
         by_path = {format_path(path): line for path, line in lines.items()}
         located = sorted((_find_line(problem, by_path), problem) for problem in error.problems)
@@ -182,13 +185,24 @@ def _approve(plan: ApplyResponse, *, dry_run: bool, yes: bool, as_json: bool) ->
         print_line("There are no changes.")
     for text in plan.omitted:
         print_stderr(f"warning: {text}")
-    if not (dry_run or yes) and any(change.outcome == "deleted" for change in changes):
-        if as_json or not sys.stdin.isatty():
+    if not (dry_run or yes):
+        if _is_interactive(as_json=as_json):
+            _confirm_deletions(changes)
+        elif any(change.outcome == "deleted" and change.object.startswith("unit/") for change in changes):
             raise InvalidRequestError("nothing was changed, because this would stop workers; confirm it with --yes")
-        typer.confirm("Stop these workers, and kill their jobs?", abort=True)
     if changes and not dry_run:
         print_stderr("Applying these changes ...")
     return not dry_run
+
+
+def _is_interactive(*, as_json: bool) -> bool:
+    return not as_json and sys.stdin is not None and sys.stdin.isatty()
+
+
+def _confirm_deletions(changes: Sequence[ObjectChange]) -> None:
+    deleted = [change.object for change in changes if change.outcome == "deleted"]
+    if deleted:
+        typer.confirm(f"The file does not have {', '.join(deleted)}. Delete them?", abort=True)
 
 
 def _find_line(problem: str, lines: Mapping[str, int]) -> int:
@@ -211,7 +225,7 @@ def set_object(
 ) -> None:
     """Create or replace one object, without a file.
 
-    Fields that you omit return to their defaults.
+    Fields that you omit return to their defaults. The change lasts until you apply a file that covers the object.
     """
     from warrener_services.cli.input_parsing import parse_pairs
 

@@ -3,6 +3,9 @@
 Some problems depend on the database and on other sections, such as a policy that names an unknown limit. All sections
 are therefore written, and the transaction is rolled back if any had a problem. A dry run takes the same path, so it
 reports exactly what applying the file would do.
+
+With `prune`, the result depends only on the file: each section lists all objects of its kind, and the others are
+deleted, whether an earlier file or a command has created them. Objects that hold people's data are reported instead.
 """
 
 from __future__ import annotations
@@ -30,6 +33,9 @@ from warrener_services.gateway.kinds.base import (
 )
 from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, current_access, format_kind_route
 
+_INSTALLATION_SECTIONS = ("server", "projects")
+"""A file with one of these describes the whole installation."""
+
 
 class _DryRunRollbackError(Exception):
     """Rolls back the transaction of a dry run, and carries its result."""
@@ -45,17 +51,24 @@ async def apply_file(gateway: GatewayContext, request: ApplyRequest) -> ApplyRes
         ForbiddenError: If the caller may not apply one of the sections.
         InvalidWorkflowError: If the file is invalid. Each problem starts with its path in the file.
     """
-    kinds = [kind for kind in list_kinds("apply") if request.file.keys() & {kind.plural, *kind.other_sections}]
+    given = request.file
+    if request.prune and not given.keys().isdisjoint(_INSTALLATION_SECTIONS):
+        given = {kind.plural: {} for kind in list_kinds("apply") if kind.name != "secret"} | given
+    kinds = [kind for kind in list_kinds("apply") if given.keys() & {kind.plural, *kind.other_sections}]
     projects = {HANDLERS[kind.name, "apply"]: _authorize(kind) for kind in kinds}
-    file, problems = _normalize_file(request.file)
+    file, problems = _normalize_file(given)
     sections: list[PreparedSection] = []
     for prepare, project in projects.items():
         try:
-            sections.append(await prepare(KindRequest(gateway, project=project, by=request.by), file))
+            kind_request = KindRequest(gateway, project=project, by=request.by, prune=request.prune)
+            sections.append(await prepare(kind_request, file))
         except InvalidWorkflowError as error:
             problems += error.problems
 
-    omitted = [text for one in sections if one.describe_omitted for text in await gateway.read(one.describe_omitted)]
+    omitted: list[str] = []
+    for section in sections:
+        if request.prune and section.describe_omitted is not None:
+            omitted += await gateway.read(section.describe_omitted)
     write = partial(_write_sections, sections, problems, is_dry_run=request.dry_run)
     try:
         results = await gateway.write_journal(write)  # The journal's lock also orders concurrent requests.
@@ -108,7 +121,9 @@ def _normalize_file(given: dict[str, Json]) -> tuple[dict[str, Json], list[str]]
     problems += (ValidationProblem((name,), message, name, known) for name in file if name not in known)
     for kind in (kind for kind in kinds if kind.plural in file):
         section = file[kind.plural]
-        if not isinstance(section, dict) or len(section) > MAX_PAGE_SIZE:
+        if section is None:  # In YAML, this is what remains when the last entry is deleted.
+            file[kind.plural] = {}
+        elif not isinstance(section, dict) or len(section) > MAX_PAGE_SIZE:
             problems.append(ValidationProblem((kind.plural,), f"expected a mapping of up to {MAX_PAGE_SIZE:,} entries"))
             file[kind.plural] = {}
         elif kind.shorthand:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
@@ -39,6 +39,7 @@ class KindRequest:
         kind: The name of the kind, for a function that serves several.
         project: The selected project, if the kind's scope is `project`.
         by: The user who applies or deletes the object.
+        prune: Whether each section of the applied file lists all objects of its kind.
     """
 
     gateway: GatewayContext
@@ -46,6 +47,7 @@ class KindRequest:
     kind: str = ""
     project: str = ""
     by: str = ""
+    prune: bool = False
 
     def describe_deletion(self, *warnings: str) -> ObjectChange:
         """Return the response to a request that has deleted its object."""
@@ -59,7 +61,7 @@ class PreparedSection(NamedTuple):
         write: Stores the objects, or raises `InvalidWorkflowError`. The transaction is rolled back in a dry run or if
             another section is invalid, so this function must change nothing else.
         finish: Is called after the commit with the result of `write`, to which it may add warnings.
-        describe_omitted: Returns a sentence for each existing object that the file could be expected to name.
+        describe_omitted: Returns a sentence for each object that pruning keeps, although the file does not name it.
     """
 
     write: Callable[[EventJournal], list[ObjectChange]]
@@ -108,10 +110,17 @@ def parse_definitions(
 
 
 def describe_change(reference: str, old: Json, new: Json, warnings: Sequence[str] = ()) -> ObjectChange:
-    """Compare two definitions of an object. `old` is `None` if the object is new."""
+    """Compare two definitions of an object. `old` is `None` if the object is new, and `new` if it is deleted."""
+    outcome: Literal["created", "changed", "unchanged", "deleted"]
+    if old is None:
+        outcome = "created"
+    elif new is None:
+        outcome = "deleted"
+    else:
+        outcome = "unchanged" if old == new else "changed"
     return ObjectChange(
         object=reference,
-        outcome="created" if old is None else "unchanged" if old == new else "changed",
+        outcome=outcome,
         differences=[] if old is None else diff_configs(old, new)[:_MAX_DIFFERENCES],
         warnings=[*warnings],
     )

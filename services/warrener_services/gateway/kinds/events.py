@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Literal, cast
@@ -33,7 +33,7 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.db.base import Transaction
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
-from warrener.events.topics import format_topic
+from warrener.events.topics import format_topic, get_display_name
 from warrener.files.transfers.http import RestrictedHttpClient
 from warrener.workflows.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
@@ -138,7 +138,12 @@ async def prepare_sources(request: KindRequest, file: Mapping[str, Json]) -> Pre
         ]
 
     queues = {f"source/{name}": get_ingest_queue(request.project, name) for name in rules}
-    return PreparedSection(write, partial(_declare_queues, request.gateway, queues))
+
+    def describe_omitted(tx: Transaction) -> list[str]:
+        rows = tx.events.consumers.find(MAX_SOURCES, type="source", project=request.project)
+        return _describe_omitted("source", request.project, [row.name for row in rows], rules)
+
+    return PreparedSection(write, partial(_declare_queues, request.gateway, queues), describe_omitted)
 
 
 @handles("delete", "source")
@@ -189,9 +194,14 @@ async def prepare_subscriptions(request: KindRequest, file: Mapping[str, Json]) 
 
     async def finish(changes: list[ObjectChange]) -> None:
         await _declare_queues(request.gateway, queues, changes)
-        await wait_for_schedulers()
+        if changes:
+            await wait_for_schedulers()
 
-    return PreparedSection(lambda journal: [write_one(journal, name) for name in rules], finish)
+    def describe_omitted(tx: Transaction) -> list[str]:
+        rows = tx.events.subscriptions.find(MAX_SUBSCRIPTIONS, project=request.project)
+        return _describe_omitted("subscription", request.project, [row.name for row in rows], rules)
+
+    return PreparedSection(lambda journal: [write_one(journal, name) for name in rules], finish, describe_omitted)
 
 
 @handles("delete", "subscription")
@@ -200,6 +210,17 @@ async def delete_subscription(request: KindRequest) -> ObjectChange:
     await request.gateway.write_journal(partial(subscriptions.unsubscribe, _get_topic(request)))
     request.gateway.streams.changed.set()
     return request.describe_deletion()
+
+
+def _describe_omitted(kind: str, project: str, topics: Iterable[str], defined: Container[str]) -> list[str]:
+    """Return a sentence for each source or subscription that a file omits. Deleting it would lose its events."""
+    names = map(get_display_name, topics)
+    return [
+        f"{kind}/{name} is not in the file, and still gets events. "
+        f"To stop that: warrener admin delete {kind}/{name} --project {project}"
+        for name in names
+        if name not in defined
+    ]
 
 
 def _validate_subscription_name(name: str, _rule: SubscriptionRequest) -> None:

@@ -76,15 +76,22 @@ async def prepare_limits(request: KindRequest, file: Mapping[str, Json]) -> Prep
         for row in rows:
             if _describe_limit(row) != old.get(row.name):
                 journal.tx.limits.set(row)
+        views = list_limit_views(journal.tx)
         warnings = {
             view.name: [f"Ready tasks that need more than this: {view.oversized:,}. They wait until it is raised."]
-            for view in list_limit_views(journal.tx)
+            for view in views
             if view.maximum and view.oversized
         }
-        return [
+        changes = [
             describe_change(f"limit/{row.name}", old.get(row.name), _describe_limit(row), warnings.get(row.name, ()))
             for row in rows
         ]
+        waiting = {view.name: view.waiting for view in views}
+        for name, before in old.items():
+            if request.prune and name not in file["limits"] and not name.startswith(QUOTA_PREFIX):
+                journal.tx.limits.remove(name)
+                changes.append(describe_change(f"limit/{name}", before, None, _warn_of_waiting(waiting.get(name, 0))))
+        return changes
 
     return PreparedSection(write)
 
@@ -96,8 +103,11 @@ async def delete_limit(request: KindRequest) -> ObjectChange:
         raise InvalidRequestError(_QUOTA_MESSAGE)
     view = await request.gateway.read(lambda tx: _get_limit_view(tx, request))
     await request.gateway.write(lambda tx: tx.limits.remove(request.name))
-    warnings = [f"Tasks that wait until it is created again: {view.waiting:,}."] if view.waiting else []
-    return request.describe_deletion(*warnings)
+    return request.describe_deletion(*_warn_of_waiting(view.waiting))
+
+
+def _warn_of_waiting(count: int) -> list[str]:
+    return [f"Tasks that wait until it is created again: {count:,}."] if count else []
 
 
 def _build_limit_row(request: KindRequest, name: str, limit: LimitDefinition) -> LimitRow:
@@ -184,11 +194,17 @@ async def prepare_policy(request: KindRequest, file: Mapping[str, Json]) -> Prep
             tx.limits.remove(name)
         for name in (name for name in quotas if known.get(name) != quotas[name]):
             tx.limits.set(LimitRow(name, quotas[name], request.by, "max_running in the scheduling policy", journal.now))
-        change = describe_change("policy", load_applied_file(tx.scheduling), file["policy"])
+        old = load_applied_file(tx.scheduling)
         save_file(tx.scheduling, file["policy"], request)
-        return [change]
+        if request.prune and not file["policy"]:
+            return [describe_change("policy", old, None)] if old else []
+        return [describe_change("policy", old, file["policy"])]
 
-    return PreparedSection(write, lambda _: wait_for_schedulers())
+    async def finish(changes: list[ObjectChange]) -> None:
+        if changes:
+            await wait_for_schedulers()
+
+    return PreparedSection(write, finish)
 
 
 @handles("delete", "policy")

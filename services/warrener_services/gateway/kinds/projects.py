@@ -1,11 +1,14 @@
 """Users, projects and worker pools. They refer to each other, so one function applies their sections.
 
 Applying never undoes an emergency measure: a disabled user stays disabled, and a revoked pool stays revoked.
+Pruning deletes none of them, because they own runs and files. The project and the pool `default` exist without a
+definition, so they return to their initial fields.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 
 from warrener.api.admin import ObjectChange
@@ -37,7 +40,7 @@ from warrener_services.gateway.permissions import current_access
 
 
 @handles("apply", "user", "project", "pool")
-async def prepare_projects(_request: KindRequest, file: Mapping[str, Json]) -> PreparedSection:
+async def prepare_projects(request: KindRequest, file: Mapping[str, Json]) -> PreparedSection:
     """Create or replace a user, a project or a worker pool.
 
     A project's members are created if necessary, and members that its definition does not name lose their roles.
@@ -54,12 +57,18 @@ async def prepare_projects(_request: KindRequest, file: Mapping[str, Json]) -> P
         tx, now = journal.tx, journal.now
         confirm_caller(tx, caller, now)
         _check_pool_projects(tx, sections)
-        return [
+        changes = [
             *(_write_user(tx, name, user, now) for name, user in sections.users.items()),
             *(describe_change(f"user/{name}", None, {}) for name in members if tx.users.add(UserRow(name, now))),
             *(_write_project(tx, *item) for item in sections.projects.items()),
             *(_write_pool(tx, *item) for item in sections.pools.items()),
         ]
+        resets = []
+        if request.prune and "projects" in file and DEFAULT_PROJECT not in sections.projects:
+            resets.append(_reset_default_project(tx))
+        if request.prune and "pools" in file and DEFAULT_POOL not in sections.pools:
+            resets.append(_write_pool(tx, DEFAULT_POOL, PoolDefinition.model_validate({"projects": "all"})))
+        return changes + [change for change in resets if change.outcome != "unchanged"]
 
     async def finish(changes: list[ObjectChange]) -> None:
         for change in changes:  # The audit log must show who was given which role.
@@ -114,6 +123,13 @@ def _write_project(tx: Transaction, name: str, project: ProjectDefinition) -> Ob
             if user and user.default_project is None and not user.is_admin:
                 tx.users.update(member, default_project=name)
     return _compare(f"project/{name}", before, _describe_project(tx, name))
+
+
+def _reset_default_project(tx: Transaction) -> ObjectChange:
+    before = _describe_project(tx, DEFAULT_PROJECT)
+    initial = ProjectRow(DEFAULT_PROJECT)
+    tx.projects.set(replace(initial, stored_bytes=(tx.projects.get(DEFAULT_PROJECT) or initial).stored_bytes))
+    return _compare(f"project/{DEFAULT_PROJECT}", before, _describe_project(tx, DEFAULT_PROJECT))
 
 
 def _describe_project(tx: Transaction, name: str) -> Json:

@@ -58,7 +58,14 @@ async def prepare_settings(request: KindRequest, file: Mapping[str, Json]) -> Pr
         for name, setting in settings.items():
             if old.get(name) != dict(setting):
                 journal.tx.configuration.set(name, setting.value, journal.now)
-        return [describe_change(f"setting/{name}", old.get(name), dict(setting)) for name, setting in settings.items()]
+        changes = [describe_change(f"setting/{name}", old.get(name), dict(settings[name])) for name in settings]
+        for name, before in old.items():
+            if request.prune and name not in settings:
+                journal.tx.configuration.set(name, None, journal.now)
+                change = describe_change(f"setting/{name}", before, None)
+                change.differences.append("it returns to its default, or to the value in a service's own settings")
+                changes.append(change)
+        return changes
 
     return PreparedSection(write, lambda _: request.gateway.reload_config())
 

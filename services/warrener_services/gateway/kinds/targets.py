@@ -35,7 +35,7 @@ async def list_targets(request: KindRequest) -> TargetsFileView:
     """
     now = request.gateway.clock.now()
     row, suspensions = await request.gateway.read(
-        lambda tx: (tx.targets.get_latest(), tx.suspensions.load(now).list_all())
+        lambda tx: (tx.targets.get_effective(), tx.suspensions.load(now).list_all())
     )
     paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
     fields = get_file_view_fields(row)
@@ -99,19 +99,25 @@ async def prepare_targets(request: KindRequest, file: Mapping[str, Json]) -> Pre
 
     def write(journal: EventJournal) -> list[ObjectChange]:
         old = load_applied_file(journal.tx.targets)
-        kinds = [kind for kind in (KINDS["target"], KINDS["application"]) if file.get(kind.plural)]
-        options = {key: file[key] for key in KINDS["target"].other_sections if key in file}
-        new = old | {kind.plural: old.get(kind.plural, {}) | file[kind.plural] for kind in kinds} | options
+        new = {} if request.prune else dict(old)  # The sections form one file, so they are pruned together.
+        changes: list[ObjectChange] = []
+        for kind in (KINDS["target"], KINDS["application"]):
+            before = old.get(kind.plural, {})
+            given = file.get(kind.plural, {})
+            if given:
+                new[kind.plural] = new.get(kind.plural, {}) | given
+            changes += (describe_change(f"{kind.name}/{name}", before.get(name), given[name]) for name in given)
+            deleted = [name for name in before if name not in new.get(kind.plural, {})]
+            changes += (describe_change(f"{kind.name}/{name}", before[name], None) for name in deleted)
+        for key in KINDS["target"].other_sections:
+            if key in file:
+                new[key] = file[key]
+                changes.append(describe_change(key, {key: old[key]} if key in old else None, {key: new[key]}))
+            elif key in old and key not in new:
+                changes.append(describe_change(key, {key: old[key]}, None))
         targets_config.parse_targets_config(new)
         save_file(journal.tx.targets, new, request)
-        return [
-            *(
-                describe_change(f"{kind.name}/{name}", old.get(kind.plural, {}).get(name), definition)
-                for kind in kinds
-                for name, definition in file[kind.plural].items()
-            ),
-            *(describe_change(key, {key: old[key]} if key in old else None, {key: new[key]}) for key in options),
-        ]
+        return changes
 
     return PreparedSection(write)
 
@@ -125,6 +131,8 @@ async def delete_definition(request: KindRequest) -> ObjectChange:
         section = file.get(KINDS[request.kind].plural, {})
         _check_exists(request, [*section])
         del section[request.name]
+        if not section:
+            del file[KINDS[request.kind].plural]
         try:
             targets_config.parse_targets_config(file, is_applied=True)
         except InvalidWorkflowError as error:

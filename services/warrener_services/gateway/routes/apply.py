@@ -22,7 +22,7 @@ async def apply(
 ) -> ApplyResponse:
     """Do what `PUT /{section}/{name}` does for each object in a file, either for all objects or for none.
 
-    Each section needs the role that its `PUT` needs. Objects that the file does not name are left alone.
+    Each section needs the role that its `PUT` needs. Without `prune`, objects that the file omits are left alone.
     """
     del project  # The authorization has selected it.
     return await apply_file(gateway, request)

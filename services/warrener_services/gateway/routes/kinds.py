@@ -58,7 +58,7 @@ def _build_endpoint(kind: ObjectKind, verb: Verb) -> Callable[..., Awaitable[Any
             model.__name__, __base__=model, __doc__=model.__doc__, __cls_kwargs__={"defer_build": False}
         )
 
-    async def endpoint(http: Request, gateway: GatewayContext, fields: Any = None, **given: str) -> Any:
+    async def endpoint(http: Request, gateway: GatewayContext, fields: Any = None, **given: Any) -> Any:
         request = KindRequest(gateway, given.pop(kind.path_parameter, ""), kind.name, **given)
         if verb == "apply":
             definition = await http.json()  # It is stored as it was written, without the model's defaults.
