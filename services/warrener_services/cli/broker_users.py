@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -49,6 +50,19 @@ def build_installation_definitions(vhost: str, users: Sequence[BrokerUser]) -> d
     """Return the JSON for `rabbitmqctl import_definitions` that creates a virtual host with these users."""
     policy = {"vhost": vhost, **_DEAD_LETTER_POLICY}
     return {"vhosts": [{"name": vhost}], "policies": [policy], **build_definitions(vhost, users)}
+
+
+def list_import_commands(file: Path) -> list[str]:
+    """Return the shell commands with which root imports a file of definitions on the broker's host.
+
+    rabbitmqctl runs as the user `rabbitmq`, and in version 4.0 it hangs if it reads standard input.
+    """
+    copy = f"/var/lib/rabbitmq/{DEFINITIONS_FILE}"
+    return [
+        f"install -o rabbitmq -m 600 {shlex.quote(str(file))} {copy}",
+        f"rabbitmqctl import_definitions {copy}",
+        f"rm {copy}",
+    ]
 
 
 def write_broker_users(address: SplitResult, directory: Path) -> list[str]:

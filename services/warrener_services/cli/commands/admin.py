@@ -118,9 +118,9 @@ _KEY_FILES = (
 _BROKER_USERS_EPILOG = """
 [bold]Example[/bold]
   warrener admin broker-users broker --broker amqps://mq.example.org/warrener
-  rabbitmqctl import_definitions < broker/definitions.json
 
-This command does not connect to the broker. Existing passwords in DIR are kept. To change one, delete its file first.
+This command does not connect to the broker, but prints the commands that create the users there.
+Existing passwords in DIR are kept. To change one, delete its file first.
 """
 
 
@@ -134,7 +134,12 @@ def broker_users(
     as_json: JsonOption = False,
 ) -> None:
     """Generate a RabbitMQ user for each service."""
-    from warrener_services.cli.broker_users import DEFINITIONS_FILE, parse_broker_address, write_broker_users
+    from warrener_services.cli.broker_users import (
+        DEFINITIONS_FILE,
+        list_import_commands,
+        parse_broker_address,
+        write_broker_users,
+    )
 
     address = parse_broker_address(broker)
     try:
@@ -144,8 +149,9 @@ def broker_users(
     if as_json:
         print_json({"directory": str(directory), "definitions": DEFINITIONS_FILE, "urls": names})
         return
-    print_line("1. Create the virtual host and its users, on the broker's host:")
-    print_line(f"     rabbitmqctl import_definitions < {directory / DEFINITIONS_FILE}")
+    print_line("1. Create the virtual host and its users, as root on the broker's host:")
+    for line in list_import_commands(directory / DEFINITIONS_FILE):
+        print_line(f"     {line}")
     print_line("2. Give each service its own file, which contains its password:")
     for name in names:
         print_line(f"     WARRENER_BROKER_FILE={directory / name}")

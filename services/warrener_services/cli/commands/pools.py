@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import shlex
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import SplitResult, unquote
 
@@ -106,12 +107,14 @@ def revoke(name: _PoolArgument, *, as_json: JsonOption = False) -> None:
 def _print_new_user(pool: WorkerPoolView, address: SplitResult) -> None:
     """Generate the password of a pool's newest user, and print what the broker and the workers need."""
     from warrener.broker.permissions import BrokerUser, build_definitions, get_pool_permissions
+    from warrener_services.cli.broker_users import list_import_commands
 
     user = BrokerUser(pool.users[0], secrets.token_urlsafe(32), get_pool_permissions(pool.name))
     print_json(build_definitions(unquote(address.path[1:]) or "/", [user]))
     url = address._replace(netloc=f"{user.name}:{user.password}@{address.netloc}").geturl()
-    print_stderr("1. Save the JSON output in a file, and import it on the broker's host:")
-    print_stderr(f"     rabbitmqctl import_definitions < {pool.name}.json")
+    print_stderr("1. Save the JSON output in a file, and import it as root on the broker's host:")
+    for line in list_import_commands(Path(f"{pool.name}.json")):
+        print_stderr(f"     {line}")
     print_stderr("2. Start or restart the pool's workers with this setting. The password is not shown again.")
     print_stderr(f"     WARRENER_BROKER={shlex.quote(url)}")
 
