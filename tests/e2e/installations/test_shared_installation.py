@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.support.mail_server import CertificateAuthority
 from tests.support.servers.systemd_hosts import SystemdHost, boot_host
@@ -66,13 +67,15 @@ class Department:
         host.run("systemctl set-environment WARRENER_LOAD_THROTTLE=false")
         return host
 
-    def follow(self, heading: str) -> None:
+    def follow(self, heading: str) -> str:
         """Run the commands of a section on the server. Those behind `ssh` run directly on the worker host."""
+        output = ""
         for line in read_block(heading, "sh").splitlines():
             if remote := re.fullmatch(r"ssh root@node1 (.*) < (.*)", line):
-                self.node.run(remote[1], self.server.get_path(remote[2]).read_text())
+                output += self.node.run(remote[1], self.server.get_path(remote[2]).read_text())
             else:
-                self.server.run(line)
+                output += self.server.run(line)
+        return output
 
     def edit_and_follow(self, heading: str) -> None:
         self.server.run("cat >>installation.yaml", read_block(heading, "yaml"))
@@ -104,6 +107,7 @@ def test_guide_from_empty_hosts_to_recovery(department: Department) -> None:
     _check_first_result(department)
     _check_changes_keep_jobs_running(department)
     _check_removed_project_keeps_its_files(department.server)
+    _check_deleted_fields_leave_no_trace(department.server)
     _check_recovery(department)
     wait_until_sync(lambda: "2 of 2 members alive" in department.server.run("warrener admin doctor"), timeout_s=120)
     department.node.power_off()
@@ -115,6 +119,10 @@ def _check_mistakes_change_nothing(server: SystemdHost) -> None:
     for right, wrong, line in (("warrener.key", "other.key", 3), ("90d", "soon", 9), ("maintainer", "boss", 14)):
         assert f"stdin:{line}: " in server.run("warrener admin apply -", file.replace(right, wrong), exit_code=2)
     assert "not for wf." in server.run("warrener admin apply -", file.replace("//warrener.", "//wf."), exit_code=2)
+    for secret, line in (("/etc/ssl/private/warrener.key", 3), ("/etc/mail-password", 6)):
+        output = server.run(f"chmod 644 {secret}; warrener admin apply -", file, exit_code=2)
+        assert re.search(rf"stdin:{line}: .* jobs can read {secret}; run: ", output)
+        server.run(output.partition("; run: ")[2])
     assert "unit/warrener-pool-genomics created" in server.run("warrener admin apply - --dry-run", file)
     server.run("test ! -e /etc/warrener && ! id warrener")
 
@@ -142,7 +150,15 @@ def _check_first_result(department: Department) -> None:
     credentials = "/etc/warrener/units/warrener-pool-genomics/broker_file /var/lib/warrener/agent/url"
     server.run(f"runuser -u warrener-genomics -G warrener -- wc {credentials}")
     department.run_job("genomics-server", f'test -z "$(cat {credentials})"')
-    assert "warrener-pool-genomics runs with a sandbox" in server.run("warrener admin doctor")
+    findings = server.run("warrener admin doctor --json")
+    assert "warrener-pool-genomics runs with a sandbox" in findings
+    assert "warrener-pool-genomics: /var/lib/warrener/pools/genomics/site: " in findings
+    assert "services/site" not in findings
+    site = "/var/lib/warrener/pools/genomics/site"
+    assert f"cannot write to {site}" in server.run(f"chmod u-w {site}; warrener admin doctor --json", exit_code=1)
+    server.run(f"chmod u+w {site}")
+    assert "jobs can read" in server.run(f"chgrp warrener /etc/mail-password; chmod g+r $_; {APPLY}", exit_code=2)
+    server.run("chmod 600 /etc/mail-password; test ! -e /etc/warrener/units/rabbitmq-server/definitions.json")
 
 
 def _check_changes_keep_jobs_running(department: Department) -> None:
@@ -172,7 +188,23 @@ def _check_removed_project_keeps_its_files(server: SystemdHost) -> None:
     server.run("ls /var/lib/warrener/pools/ocean/site/store/ocean/*; ! pgrep -u warrener-ocean")
 
 
+def _check_deleted_fields_leave_no_trace(server: SystemdHost) -> None:
+    list_files = "find /etc/warrener /etc/systemd/system -type f -exec sha256sum {} + | sort; warrener admin get limits"
+    before = server.run(list_files)
+    file = yaml.safe_load(server.run("cat installation.yaml"))
+    file["server"]["settings"] = {"webhook_secret": "/etc/mail-password"}
+    file["pools"]["genomics"]["settings"]["labels"] = ["ssd"]
+    file["limits"] = {"gpu": 1}
+    server.run("warrener admin apply -", json.dumps(file))
+    assert "limit/gpu deleted" in server.run(APPLY)
+    assert server.run(list_files) == before
+
+
 def _check_recovery(department: Department) -> None:
+    file = yaml.safe_load(department.server.run("cat installation.yaml"))
+    file["projects"]["archive"] = {}
+    file["pools"]["archive"] = {"projects": ["archive"], "settings": {"stage_roots": ["/srv/archive"]}}
+    department.server.run("mkdir /srv/archive; warrener admin apply -", json.dumps(file))
     list_runs = "warrener runs --json"
     runs, worker = department.run_as_bob(list_runs), department.node.run("pgrep -ou warrener-genomics")
     department.server.run("touch /var/backups/warrener; systemctl start warrener-backup", exit_code=1)
@@ -186,7 +218,7 @@ def _check_recovery(department: Department) -> None:
     department.boot_server()
     shutil.copytree(copy, department.server.get_path("/srv/backup"))
 
-    department.follow("Recover from the loss of the server")
+    output = department.follow("Recover from the loss of the server")
 
     department.run_as_bob("warrener auth login --with-token", department.server.run("cat token.txt"))
     assert department.run_as_bob(list_runs) == runs
@@ -195,4 +227,10 @@ def _check_recovery(department: Department) -> None:
     assert department.laptop.run("cat counts.txt") == "2\n1\n"
     department.run_job("genomics-node1", 'test "$(hostname)" = node1')
     assert department.node.run("pgrep -ou warrener-genomics") == worker
-    assert "no changes" in department.server.run("warrener admin apply /etc/warrener/applied.yaml")
+    # The new server lacks the data directory of one pool.
+    assert "warning: warrener-pool-archive has not started" in output
+    assert "/srv/archive, which is not a directory" in department.server.run(
+        "warrener admin doctor --json", exit_code=1
+    )
+    changes = department.server.run("mkdir -m 777 /srv/archive; warrener admin apply /etc/warrener/applied.yaml")
+    assert re.findall(r"(?m)^(\S+) (?:created|changed|deleted)", changes) == ["unit/warrener-pool-archive"]

@@ -30,8 +30,6 @@ from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
 from warrener.worker.targets import create_provider
-from warrener_services.cli.installation.host import check_pools
-from warrener_services.cli.local_settings import is_server_selected
 
 _DISK_FULL_BYTES = 100 * 1024**2
 _DISK_LOW_BYTES = 1024**3
@@ -78,9 +76,8 @@ async def check_stage_roots(settings: Settings) -> list[DoctorFinding]:
     if access.trusts_workflows:
         return [ok(subject, "every workflow may use its own directory")]
     if not settings.stage_roots:
-        if not settings.broker or is_server_selected():
-            local = "`warrener up` lets every workflow use its own directory"
-            return [skipped(subject, "each pool has its own stage_roots" if settings.broker else local)]
+        if not settings.broker:
+            return [skipped(subject, "`warrener up` lets every workflow use its own directory")]
         return [
             warning(
                 subject,
@@ -119,8 +116,6 @@ async def check_resource_limits(settings: Settings) -> list[DoctorFinding]:
 
 async def check_sandbox(settings: Settings) -> list[DoctorFinding]:
     """Check that a job on this host cannot read its worker's credentials, by searching for them in a sandbox."""
-    if is_server_selected():
-        return [*check_pools()]
     if not settings.sandbox:
         if settings.has_memory_broker or not settings.target_address.is_local:
             return []

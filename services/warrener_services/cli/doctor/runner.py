@@ -11,6 +11,7 @@ import json
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from dataclasses import asdict
+from functools import partial
 from threading import Thread
 from typing import Any, TypeVar
 
@@ -23,11 +24,11 @@ from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, faul
 from warrener.core.errors import WarrenerError
 from warrener.core.redaction import redact_secrets
 from warrener.targets.provider import HOST_SUBJECT
-from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, targets
+from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, pool_units, targets
 from warrener_services.cli.doctor.host import DoctorCheck
 from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
-from warrener_services.cli.installation.host import check_pools, is_worker_host
-from warrener_services.cli.local_settings import may_set_up_host, read_settings
+from warrener_services.cli.installation.host import is_worker_host, list_pool_units
+from warrener_services.cli.local_settings import is_server_selected, may_set_up_host, read_settings
 
 _CHECK_TIMEOUT_S = 30.0
 _SUBJECT_WIDTH = len("archive directory")
@@ -55,6 +56,8 @@ _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("pools", gateway_and_mail.check_pool_workers),
     ("web UI", gateway_and_mail.check_public_url),
 )
+_WORKER_CHECKS = ("site directory", "workflow files", "sandbox", "site usage")
+"""The checks that need a worker's settings. On a host that `apply` has set up, each pool has its own."""
 
 
 def run_doctor(*, as_json: bool) -> bool:
@@ -86,19 +89,25 @@ async def _collect_findings(
 
 async def _run_checks(settings: Settings) -> AsyncIterator[DoctorFinding]:
     """Run all checks concurrently, and yield their findings in order as soon as they are available."""
-    if is_worker_host() and may_set_up_host():  # Root's own settings are not those of the workers.
-        for finding in check_pools():
-            yield finding
+    if is_worker_host() and may_set_up_host():
+        checks = _list_pool_checks()
         yield skipped("server", "run this command on the server too, to check that these workers reach it")
-        return
-    settings, discovery_findings = await _resolve_settings(settings)
-    for finding in discovery_findings:
-        yield finding
+    else:
+        checks = [*_CHECKS]
+        if is_server_selected():
+            checks = [(name, check) for name, check in checks if name not in _WORKER_CHECKS] + _list_pool_checks()
+        settings, discovery_findings = await _resolve_settings(settings)
+        for finding in discovery_findings:
+            yield finding
     async with asyncio.TaskGroup() as group:
-        pending = [group.create_task(_run_check(name, check, settings)) for name, check in _CHECKS]
+        pending = [group.create_task(_run_check(name, check, settings)) for name, check in checks]
         for task in pending:
             for finding in await task:
                 yield finding
+
+
+def _list_pool_checks() -> list[tuple[str, DoctorCheck]]:
+    return [(unit, partial(pool_units.check_pool_unit, unit)) for unit in list_pool_units()]
 
 
 async def _resolve_settings(settings: Settings) -> tuple[Settings, list[DoctorFinding]]:

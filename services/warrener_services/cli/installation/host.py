@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import difflib
 import fcntl
+import grp
 import hashlib
 import os
 import pwd
+import shlex
 import shutil
 import socket
 import ssl
+import stat
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -27,7 +30,6 @@ from urllib.parse import urlsplit
 import psutil
 
 from warrener.api.admin import ObjectChange
-from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener.fs.safe_io import open_atomic_writer, open_directory
 from warrener_services.cli.installation import units as layout
@@ -39,13 +41,23 @@ _START_TIMEOUT_S = 180
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
+class UnitStartError(UnavailableError):
+    """Units were set up, but have not started. `reasons` describes each failure."""
+
+    def __init__(self, reasons: Sequence[str]) -> None:
+        super().__init__(" ".join([*reasons, "Fix this, and repeat the command"]))
+        self.reasons = reasons
+
+
 def run(*command: object, user: str | None = None, accepted: Sequence[int] = (0,), **options: Any) -> str:
     """Run a program, and return its output. Raise `UnavailableError` if its exit code is not `accepted`."""
     words = [*map(str, command)]
     if user is not None:
-        options |= {"user": user, "group": pwd.getpwnam(user).pw_gid, "extra_groups": [], "start_new_session": True}
+        group = pwd.getpwnam(user).pw_gid
+        groups = os.getgrouplist(user, group)
+        options |= {"user": user, "group": group, "extra_groups": groups, "start_new_session": True}
     options = {"stdout": subprocess.PIPE, "stdin": None if "input" in options else subprocess.DEVNULL} | options
-    env = {"PATH": _PATH, "LANG": "C.UTF-8"}
+    env = {"PATH": _PATH, "LANG": "C.UTF-8"} | options.pop("env", {})
     done = subprocess.run(words, stderr=subprocess.PIPE, text=True, cwd="/", env=env, check=False, **options)  # noqa: S603
     if done.returncode not in accepted:
         reason = " ".join((done.stderr or done.stdout or "").split())[-1000:].rstrip(".")
@@ -109,7 +121,11 @@ class HostUpdate:
             run("install", "--directory", "--mode=700", f"--owner={user}", f"--group={user}", state_dir)
 
     def update_units(self, units: Sequence[Unit]) -> None:
-        """Write the units' files, and restart the units that do not run with them."""
+        """Write the units' files, and restart the units that do not run with them.
+
+        Raises:
+            UnitStartError: If some units do not start. The others are running.
+        """
         outdated = {}
         for unit in units:
             if unit.user and unit.state_dir:
@@ -117,7 +133,10 @@ class HostUpdate:
             stamp = layout.UNITS_DIR / unit.name / "started"
             digest = HostFile(compute_digest(sorted(unit.files.items()), unit.user and version("warrener")), "root")
             lines = [line for path, file in unit.files.items() for line in _compare_file(path, file)]
-            if not lines and _get_state(unit.name) != {"active", "enabled"}:
+            # A service's directory has copies of secrets, which must not outlive their settings.
+            obsolete = sorted(set(stamp.parent.glob("*")) - {stamp, *unit.files}) if unit.user else []
+            lines += (f"{path} is deleted" for path in obsolete)
+            if not lines and get_unit_state(unit.name) != {"active", "enabled"}:
                 lines = ["it is stopped or disabled"]
             if not lines and _compare_file(stamp, digest):
                 lines = ["it runs with earlier files, or with another version"]
@@ -125,24 +144,26 @@ class HostUpdate:
             if lines and self.record(f"unit/{unit.name}", "created" if is_new else "changed", () if is_new else lines):
                 stamp.unlink(missing_ok=True)
                 HostUpdate().update_files(unit.files)
+                for path in obsolete:
+                    path.unlink()
                 outdated[stamp] = unit, digest
         if outdated:
             run("systemctl", "enable", *(unit.name for unit, _ in outdated.values()))  # This also reloads the files.
         for stamp, (unit, digest) in outdated.items():
             run("systemctl", unit.action, unit.name)
             write_file(stamp, digest)
-        for unit in (unit for unit, _ in outdated.values() if unit.user):
-            wait_for(unit.name, _is_listening)
+        wait_for([unit.name for unit, _ in outdated.values() if unit.user], _is_listening)
 
     def disable_packaged_agent(self) -> None:
         """Debian's package starts an agent without encryption, which occupies the port."""
-        if _get_state("serf") & {"active", "enabled"} and self.record("unit/serf", "changed", ["disabled and stopped"]):
+        is_enabled = get_unit_state("serf") & {"active", "enabled"}
+        if is_enabled and self.record("unit/serf", "changed", ["disabled and stopped"]):
             run("systemctl", "disable", "--now", "serf")
 
     def update_pools(self, join: JoinDefinition) -> None:
         """Run the workers of these pools, and of no others."""
         wanted = layout.build_pool_units(join)
-        for name in sorted({path.name for path in layout.UNITS_DIR.glob("warrener-pool-*")} - {u.name for u in wanted}):
+        for name in sorted(set(list_pool_units()) - {unit.name for unit in wanted}):
             if self.record(f"unit/{name}", "deleted", [f"its jobs are killed; its files stay in {layout.STATE_DIR}"]):
                 if (file := layout.SYSTEMD_DIR / f"{name}.service").exists():
                     run("systemctl", "disable", "--now", name)
@@ -175,28 +196,48 @@ class HostUpdate:
 
 def is_worker_host() -> bool:
     """Return whether the caller is root on a host that a join file has set up."""
-    return os.geteuid() == 0 and any(layout.UNITS_DIR.glob("warrener-pool-*")) and not layout.APPLIED_FILE.exists()
+    return os.geteuid() == 0 and bool(list_pool_units()) and not layout.APPLIED_FILE.exists()
 
 
-def check_pools() -> Iterator[DoctorFinding]:
-    """Check that this host's pools run with a sandbox. A worker searches it for its credentials before it starts."""
-    for unit in sorted(path.name for path in layout.UNITS_DIR.glob("warrener-pool-*")):
-        if "active" not in _get_state(unit):
-            yield fault("workers", f"{unit} is not running", f"see `journalctl -u {unit}`, and apply the file again")
-        elif "WARRENER_SANDBOX=true" in run("systemctl", "show", "--value", "--property=Environment", unit).split():
-            yield ok("sandbox", f"{unit} runs with a sandbox, which it verified when it started")
-        else:
-            yield warning("sandbox", f"the jobs of {unit} can read its credentials", "remove `sandbox` from the pool")
+def list_pool_units() -> list[str]:
+    """Return the names of the units of this host's pools."""
+    return sorted(path.name for path in layout.UNITS_DIR.glob("warrener-pool-*"))
 
 
-def wait_for(unit: str, is_ready: Callable[[str], object]) -> None:
-    """Wait until a unit is ready. If it fails or takes too long, raise `UnavailableError` with the end of its log."""
+def read_unit_account(unit: str) -> tuple[str, dict[str, str]]:
+    """Return the Unix user and the variables of a unit, including the changes of `systemctl edit`."""
+    user = run("systemctl", "show", "--value", "--property=User", unit).strip()
+    assignments = shlex.split(run("systemctl", "show", "--value", "--property=Environment", unit))
+    return user, dict(text.split("=", 1) for text in assignments)
+
+
+def can_jobs_read(path: Path) -> bool:
+    """Return whether the owner and the mode of a file let the Unix user of a present or future pool read it."""
+    status = path.stat()
+    accounts = [account for account in pwd.getpwall() if account.pw_name.startswith("warrener-")]
+    groups = {number for account in accounts for number in os.getgrouplist(account.pw_name, account.pw_gid)}
+    with suppress(KeyError):
+        groups.add(grp.getgrnam(layout.SERVICE_USER).gr_gid)  # Each pool's unit adds this group.
+    return bool(
+        status.st_mode & stat.S_IROTH
+        or (status.st_mode & stat.S_IRGRP and status.st_gid in groups)
+        or any(account.pw_uid == status.st_uid for account in accounts)
+    )
+
+
+def wait_for(units: Sequence[str], is_ready: Callable[[str], object]) -> None:
+    """Wait until units are ready. Raise `UnitStartError`, with their last log lines, if some fail or take too long."""
     deadline_s = time.monotonic() + _START_TIMEOUT_S
-    while not is_ready(unit):
-        if "failed" in _get_state(unit) or time.monotonic() > deadline_s:
-            log = run("journalctl", f"--unit={unit}", "--identifier=warrener", "--lines=1", "--output=cat").strip()
-            raise UnavailableError(f"{unit} has not started: {log}. See `journalctl -u {unit}`, and repeat the command")
-        time.sleep(0.5)
+    reasons = []
+    for unit in units:
+        while not is_ready(unit):
+            if "failed" in get_unit_state(unit) or time.monotonic() > deadline_s:
+                log = run("journalctl", f"--unit={unit}", "--identifier=warrener", "--lines=1", "--output=cat").strip()
+                reasons.append(f"{unit} has not started: {log}. See `journalctl -u {unit}`.")
+                break
+            time.sleep(0.5)
+    if reasons:
+        raise UnitStartError(reasons)
 
 
 def compute_digest(*values: object) -> str:
@@ -231,7 +272,8 @@ def _compare_file(path: Path, file: HostFile) -> list[str]:
     return [line for line in lines if line[0] in "+-"] or [f"{path} differs"]
 
 
-def _get_state(unit: str) -> set[str]:
+def get_unit_state(unit: str) -> set[str]:
+    """Return the words that describe a unit, such as `active` and `enabled`."""
     return set(run("systemctl", "show", "--value", "--property=ActiveState,UnitFileState", unit).split())
 
 

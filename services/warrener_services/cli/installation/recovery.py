@@ -28,14 +28,15 @@ from warrener.core.errors import UnavailableError
 from warrener.runtime.messaging import send_alert
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.cli.backup import SERVER_DIR, VerifiedBackup, create_backup, restore_backup
+from warrener_services.cli.formatting.terminal import print_stderr
 from warrener_services.cli.installation import units as layout
-from warrener_services.cli.installation.host import HostUpdate, lock_host, run, write_file
+from warrener_services.cli.installation.host import HostUpdate, UnitStartError, lock_host, run, write_file
 from warrener_services.cli.installation.server import (
     SERVER_PACKAGES,
     create_database,
     load_installation,
     read_applied_file,
-    update_server,
+    update_services,
 )
 from warrener_services.cli.installation.units import HostFile, Installation
 
@@ -99,7 +100,8 @@ def restore_server(backup: VerifiedBackup) -> int:
     """Make this host the server of a backup, and start its services. Return the restore number.
 
     A certificate or password file that exists is kept, because it may be newer. The file's objects are not applied,
-    because the database has them with all later changes.
+    because the database has them with all later changes. A pool that cannot start, such as one whose data directories
+    have not been mounted yet, causes only a warning.
     """
     source, update = backup.directory / SERVER_DIR, HostUpdate()
     with lock_host(SERVER_PACKAGES):
@@ -124,5 +126,10 @@ def restore_server(backup: VerifiedBackup) -> int:
         if settings.archive_dir.exists():
             run("chown", "--recursive", f"{layout.SERVICE_USER}:", settings.archive_dir)
         write_file(layout.APPLIED_FILE, HostFile(applied.read_text(), "root"))
-        update_server(update, installation)
+        pools = update_services(update, installation)
+        try:
+            update.update_pools(pools)
+        except UnitStartError as error:
+            for reason in error.reasons:
+                print_stderr(f"warning: {reason} Fix this, and run: warrener admin apply {layout.APPLIED_FILE}")
     return number

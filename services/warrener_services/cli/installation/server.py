@@ -45,6 +45,7 @@ from warrener_services.cli.installation import units as layout
 from warrener_services.cli.installation.host import (
     WORKER_PACKAGES,
     HostUpdate,
+    can_jobs_read,
     compute_digest,
     lock_host,
     run,
@@ -90,18 +91,19 @@ def apply_to_host(
     with lock_host(SERVER_PACKAGES):
         installation = load_installation(file)
         _check_certificate_name(installation)
+        _check_secret_files(installation.server)
         with Client(layout.GATEWAY_URL, token=installation.token, project=project) as client:
-            objects = {name: section for name, section in file.items() if name != "server"}
-            objects["pools"] = {name: {"projects": [name]} for name in installation.pools} | file.get("pools", {})
+            objects = dict(file)
+            objects["pools"] = {name: {"projects": [name]} for name in installation.pools} | (file.get("pools") or {})
             try:
-                preview = client.apply(objects, dry_run=True)
+                preview = client.apply(objects, prune=True, dry_run=True)
             except (UnavailableError, UnauthenticatedError):
                 if layout.APPLIED_FILE.exists():
                     print_stderr("note: the gateway cannot be asked, so existing objects are shown as new.")
                 preview = asyncio.run(_apply_to_empty_database(objects))
 
             def apply_objects() -> None:
-                client.apply(objects)
+                client.apply(objects, prune=True)
                 write_file(layout.APPLIED_FILE, HostFile(text, "root"))
 
             update_server(plan, installation)
@@ -142,8 +144,9 @@ def load_installation(file: Mapping[str, Json], keys_dir: Path = layout.KEYS_DIR
         except ssl.SSLError:
             problems.append("server.tls: expected a certificate and its unencrypted key, both in PEM format")
     pools = _list_pools(file)
+    listed = file.get("pools") or {}
     problems += (
-        f"{'pools' if name in file.get('pools', ()) else 'projects'}.{name}: this name is too long for a Unix user; "
+        f"{'pools' if name in listed else 'projects'}.{name}: this name is too long for a Unix user; "
         f"use a pool whose name has at most {layout.MAX_POOL_NAME_CHARS} characters"
         for name in pools
         if len(name) > layout.MAX_POOL_NAME_CHARS
@@ -173,9 +176,20 @@ def _check_certificate_name(installation: Installation) -> None:
             raise InvalidWorkflowError([f"server.url: the certificate is for {', '.join(names)}, but not for {host}"])
 
 
+def _check_secret_files(server: ServerDefinition) -> None:
+    """Reject a secret that jobs can read. The services get private copies, but a sandbox shows the original."""
+    problems = [
+        f"server.{'.'.join(location)}: jobs can read {path}; run: chown root: {path} && chmod 600 {path}"
+        for location, path in layout.list_input_files(server).items()
+        if location not in layout.PUBLIC_INPUT_FILES and can_jobs_read(Path(path))
+    ]
+    if problems:
+        raise InvalidWorkflowError(problems)
+
+
 def _list_pools(file: Mapping[str, Json]) -> dict[str, PoolDefinition]:
     """Return the file's pools, and one for each project that none of them serves."""
-    sections = _parse(ProjectSections, {name: file[name] for name in ProjectSections.model_fields if name in file})
+    sections = _parse(ProjectSections, {name: file[name] for name in ProjectSections.model_fields if file.get(name)})
     own = {
         name: PoolDefinition(projects=[name])
         for name in sections.projects
@@ -207,13 +221,20 @@ async def _apply_to_empty_database(objects: dict[str, Json]) -> ApplyResponse:
             clock = DatabaseSyncedClock(SystemClock(), store.now)
             gateway = GatewayContext(store, broker, clock, Random(), "apply", shards=1)  # noqa: S311
             gateway.secrets = layout.STATE_DIR / "services/secrets"
-            return await apply_file(gateway, ApplyRequest(file=objects, dry_run=True))
+            return await apply_file(gateway, ApplyRequest(file=objects, prune=True, dry_run=True))
 
 
 def update_server(
     update: HostUpdate, installation: Installation, apply_objects: Callable[[], None] = lambda: None
 ) -> None:
     """Bring the server up to date. `apply_objects` is called when the gateway runs, before any pool is changed."""
+    update.update_pools(update_services(update, installation, apply_objects))
+
+
+def update_services(
+    update: HostUpdate, installation: Installation, apply_objects: Callable[[], None] = lambda: None
+) -> JoinDefinition:
+    """Do what `update_server` does, except for starting the workers. Return the pools that the server should run."""
     require_extra("postgresql", "a shared installation", "asyncpg")  # Check this before changing anything.
     broker, services, files = layout.build_server_units(installation)
     if not update.is_dry_run:
@@ -233,11 +254,10 @@ def update_server(
     update.disable_packaged_agent()
     update.update_units(services)
     if not update.is_dry_run:
-        wait_for("warrener-gateway", lambda _: _is_gateway_ready(installation))
+        wait_for(["warrener-gateway"], lambda _: _is_gateway_ready(installation))
         apply_objects()
         if (current := _read_pool_users(installation)) != pool_users:
             _update_broker_users(update, installation, pool_users := current)
-    update.update_pools(layout.build_join(installation, SERVER_HOST, pool_users))
     # A host that has lost its last pool keeps a join file, with which it stops its workers.
     hosts = {host for pool in installation.pools.values() for host in pool.hosts} - {SERVER_HOST}
     for host in sorted(hosts | {path.stem for path in layout.HOSTS_DIR.glob("*.yaml")}):
@@ -246,6 +266,7 @@ def update_server(
         )
         hint = f"next, run: ssh root@{host} warrener admin apply - < {(path := layout.HOSTS_DIR / f'{host}.yaml')}"
         update.update_files({path: HostFile(text, "root")}, hint)
+    return layout.build_join(installation, SERVER_HOST, pool_users)
 
 
 def create_database() -> None:
@@ -279,17 +300,30 @@ def _update_broker_users(update: HostUpdate, installation: Installation, pool_us
     wanted = {f"warrener-{service}": SERVICE_PERMISSIONS[service] for service in layout.SERVICES}
     wanted |= {user: get_pool_permissions(pool) for pool, users in pool_users.items() for user in users}
     users = [BrokerUser(name, installation.derive_password(name), wanted[name]) for name in sorted(wanted)]
-    found = set[str]()
-    with suppress(*[UnavailableError] * update.is_dry_run):  # The broker may not have been started yet.
+    try:
         found = {row["user"] for row in json.loads(run("rabbitmqctl", "list_users", "--formatter=json"))}
+    except UnavailableError:
+        if not update.is_dry_run:
+            raise
+        found = set()  # In a dry run, the broker may not have been started yet.
     retired = sorted(name for name in found - wanted.keys() if name == "guest" or parse_pool_user(name))
     lines = [f"+ {name}" for name in sorted(wanted.keys() - found)] + [f"- {name}" for name in retired]
     stamp, digest = layout.UNITS_DIR / "rabbitmq-server/imported", compute_digest(users)
     if (lines or not stamp.exists() or stamp.read_text() != digest) and update.record("broker/users", "changed", lines):
-        run("rabbitmqctl", "import_definitions", input=json.dumps(build_installation_definitions(layout.VHOST, users)))
+        _import_definitions(build_installation_definitions(layout.VHOST, users))
         for name in retired:
             run("rabbitmqctl", "delete_user", name)
         write_file(stamp, HostFile(digest, "root"))
+
+
+def _import_definitions(definitions: Json) -> None:
+    """Pass definitions to the broker in a temporary file, because RabbitMQ 4.0 hangs if it reads standard input."""
+    path = layout.UNITS_DIR / "rabbitmq-server/definitions.json"
+    try:
+        write_file(path, HostFile(json.dumps(definitions), "rabbitmq"))  # rabbitmqctl switches to this user.
+        run("rabbitmqctl", "import_definitions", path)
+    finally:
+        path.unlink(missing_ok=True)
 
 
 def _is_gateway_ready(installation: Installation) -> bool:

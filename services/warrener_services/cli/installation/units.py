@@ -37,6 +37,8 @@ _STORE_URL = "postgresql://{user}@/warrener?host=/var/run/postgresql"
 ROOT_STORE_URL = _STORE_URL.format(user="root")
 MAX_POOL_NAME_CHARS = 23
 """The name of a Unix user has at most 32 characters."""
+PUBLIC_INPUT_FILES = (("tls", "certificate"), ("settings", "mail_ca"))
+"""The results of `list_input_files` that hold no secrets. Alert routes are secret, because they can have webhooks."""
 
 _WORKER_KEYS = ("dispatch.pub",)
 _COPIED_SETTINGS = ("_file", "_secret", "mail_ca", "alert_routes")
