@@ -95,7 +95,8 @@ workers:
       requests: {cpu: "1", memory: 1Gi}
       limits: {memory: 4Gi}
 
-# A worker for `--target kubernetes`, which runs each job in a Pod of its own.
+# A worker for `--target kubernetes`, which runs each job in a Pod of its own. The chart declares that target, unless
+# the installation file has a section `targets`, which must then list it.
 kubernetes:
   enabled: false
   namespace: "" # Required: an existing namespace for the jobs alone. They need `storage.url` or `config.volume`.

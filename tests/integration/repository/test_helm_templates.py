@@ -121,7 +121,7 @@ def test_every_pod_has_valid_settings(pods: dict[str, Any]) -> None:
 
 
 def test_installation_file_reaches_the_services_and_the_ingress(objects: dict[str, Any], pods: dict[str, Any]) -> None:
-    assert objects["ConfigMap/warrener-installation"]["data"] == {"installation.yaml": _INSTALLATION}
+    assert objects["ConfigMap/warrener-installation"]["data"]["installation.yaml"].startswith(_INSTALLATION)
     assert get_env(pods["gossip"])["WARRENER_MAIL_TO"] == "a@example.org,b@example.org"
     assert get_env(pods["scheduler"]).items() >= {"WARRENER_RUN_RETENTION": "90d", "WARRENER_OLD_RUNS": "purge"}.items()
     [rule] = objects["Ingress/warrener-gateway"]["spec"]["rules"]
@@ -229,6 +229,30 @@ def test_existing_keys_replace_the_generated_ones() -> None:
     text = json.dumps(render({}))
     assert "own-keys" in text
     assert "warrener-keys" not in text
+
+
+@pytest.mark.parametrize(
+    ("installation", "expected"),
+    [
+        ("", {"targets": {"kubernetes": {}}}),
+        ("limits: {} # No newline follows.", {"limits": {}, "projects": {}, "targets": {"kubernetes": {}}}),
+        ('{"limits": {"a": 2000000}}', {"limits": {"a": 2000000}, "projects": {}, "targets": {"kubernetes": {}}}),
+        (
+            "projects: {}\ntargets: {kubernetes: {init: [a]}}",
+            {"projects": {}, "targets": {"kubernetes": {"init": ["a"]}}},
+        ),
+    ],
+)
+def test_applied_file_is_complete_and_declares_the_kubernetes_target(
+    installation: str, expected: dict[str, Any]
+) -> None:
+    rendered = render(_OPTIONS | {"installation": installation, "ingress": {}})
+    assert yaml.safe_load(rendered["ConfigMap/warrener-installation"]["data"]["installation.yaml"]) == expected
+
+
+def test_file_that_lists_other_targets_must_list_the_kubernetes_target() -> None:
+    with pytest.raises(ServerError, match="to the section `targets`"):
+        render(_OPTIONS | {"installation": "targets: {hpc: {}}", "ingress": {}})
 
 
 def test_documented_values_are_valid() -> None:

@@ -1,5 +1,6 @@
-{{- if .Values.installation }}
-{{- $file := fromYaml .Values.installation }}
+{{- if or .Values.installation .Values.kubernetes.enabled }}
+{{- $text := .Values.installation }}
+{{- $file := fromYaml $text }}
 {{- with $file.Error }}{{ fail (printf "installation: %s. Use --set-file installation=FILE." .) }}{{ end }}
 {{- $server := $file.server | default dict }}
 {{- if $server.tls }}{{ fail "installation: the chart cannot use server.tls. Set ingress.tlsSecret instead." }}{{ end }}
@@ -10,12 +11,22 @@
 {{- fail (printf "installation: the chart starts no workers for pools.%s. Remove the pool, or give it `hosts: []` and no settings, and start its workers yourself." $name) }}
 {{- end }}
 {{- end }}
+{{- /* Appending text keeps the line numbers, whereas toYaml would also turn the key `on` into `true`. */}}
+{{- if and $file (hasPrefix "{" (trim $text)) }}{{ $text = toYaml $file }}{{ end }}
+{{- /* This section marks the installation file, so that the sections that it lacks count as empty. */}}
+{{- if and $file (not (hasKey $file "projects")) }}{{ $text = printf "%s\nprojects: {}\n" $text }}{{ end }}
+{{- if .Values.kubernetes.enabled }}
+  {{- if not (hasKey $file "targets") }}{{ $text = printf "%s\ntargets: {kubernetes: {}}\n" $text }}{{ end }}
+  {{- if not (hasKey ((fromYaml $text).targets | default dict) "kubernetes") }}
+    {{- fail "installation: add `kubernetes: {}` to the section `targets`, because jobs can use only the listed targets." }}
+  {{- end }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "warrener.metadata" (list . "installation") | nindent 2 }}
 data:
-  installation.yaml: {{ toJson .Values.installation }}
+  installation.yaml: {{ toJson $text }}
 ---
 apiVersion: batch/v1
 kind: Job
