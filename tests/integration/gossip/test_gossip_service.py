@@ -91,7 +91,7 @@ async def test_service_resumes_after_broker_restart(rabbitmq, amqp_url):
 async def test_static_membership_publishes_empty_snapshot_and_passed_broker_stays_open():
     broker = MemoryBroker()
     listener = await broker.subscribe([get_control_queue("scheduler-1", "member")], prefetch=10)
-    async with running(Settings.read(gossip="static://"), broker=broker):
+    async with running(Settings.read(gossip="static://", broker="amqp://localhost"), broker=broker):
         assert await wait_for_snapshot(listener) == []
     assert not broker.get_error()
     await broker.close()
