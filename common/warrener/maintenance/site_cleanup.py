@@ -141,7 +141,10 @@ class _Cleanup:
         site, plan = self._site, self._plan
         view = site.get_run_dir(run, plan.project)
         if plan.runs[run] == "finished":
-            if abandoned := [path for path in paths if path.parent in (site.work_dir, site.outputs_dir)]:
+            abandoned = [path for path in paths if path.parent in (site.work_dir, site.outputs_dir)]
+            if not view.is_symlink() and os.path.lexists(view / STAGING_DIR):
+                abandoned.append(view / STAGING_DIR)
+            if abandoned:
                 self.delete("incomplete files", abandoned, plan.decided_s)
         elif view.is_symlink() or not view.is_dir():
             self.delete("run directories", paths, plan.decided_s)

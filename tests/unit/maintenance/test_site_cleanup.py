@@ -37,3 +37,17 @@ def test_links_are_not_followed(tmp_path: Path, place: str, depth: int) -> None:
 
     assert list_files(outside) == before != []
     assert inner.parent.exists() is (depth == 1)
+
+
+@pytest.mark.parametrize(("verdicts", "left"), [({RUN: "finished"}, []), ({}, [".staging/0/partial"])])
+def test_partial_downloads_of_finished_run_are_deleted(tmp_path: Path, verdicts: dict, left: list[str]) -> None:
+    site = SiteLayout("here", tmp_path)
+    view = site.get_run_dir(RUN)
+    (view / ".staging/0").mkdir(parents=True)
+    (view / ".staging/0/partial").touch()
+    (view / "result").touch()
+    later_s = time.time() + 60
+
+    clean_site(site, SiteCleanupPlan("default", verdicts, later_s, later_s, [], is_dry_run=False))
+
+    assert list_files(view) == [*map(Path, left), Path("result")]
