@@ -1726,6 +1726,13 @@ components:
           - fail
           title: On Lost
           type: string
+        retried_causes:
+          default: []
+          items:
+            $ref: '#/components/schemas/FailureCause'
+          maxItems: 15
+          title: Retried Causes
+          type: array
         token:
           anyOf:
           - pattern: ^[0-9a-f]{32}$

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from warrener.core.errors import FailureCause
 from warrener.core.field_types import MAX_INT32, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS
 from warrener.core.json_utils import Json
@@ -77,6 +78,8 @@ class Dispatch(AttemptScopedModel):
     lease_s: Seconds = 30.0
     slots: int = Field(default=1, ge=1, le=MAX_INT32)
     on_lost: Literal["retry", "hold", "fail"] = "retry"
+    retried_causes: list[FailureCause] = Field(default=[], max_length=len(FailureCause))
+    """The causes of an interrupted transfer after which the task is retried, so that its partial files are kept."""
     token: Token | None = None
     is_confined: bool = False
     """Whether the worker's pool requires containers. See `warrener.workflows.spec.confinement`."""

@@ -10,6 +10,7 @@ from functools import lru_cache
 from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
+from warrener.core.errors import FailureCause
 from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import qualify_name
@@ -175,6 +176,9 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"layers":{dump_json(layers)}'
     if claim and row.kind in (TaskKind.JOB, TaskKind.STAGE) and '"code"' in spec:
         own_fields += _serialize_upload_address(tick, row, json.loads(spec))
+    if row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.tries < policy.retries.count:
+        causes = [cause for cause in (FailureCause.STAGE, FailureCause.TIMEOUT) if policy.retries.should_retry(cause)]
+        own_fields += f',"retried_causes":{dump_json(causes)}'
     if policy.is_driver:
         own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:

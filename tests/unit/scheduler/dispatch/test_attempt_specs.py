@@ -36,6 +36,13 @@ def test_timeout_grows_only_after_timeout_failure(harness: SchedulerHarness, wor
     assert [fail_attempt(harness, worker, cause) for cause in causes] == [60, 120, 120, 240]
 
 
+def test_dispatch_says_after_which_failures_its_task_is_retried(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    harness.submit({"a": job(retries={"count": 1, "delay": 0, "not_on": ["timeout"]})})
+    assert harness.last_dispatch().retried_causes == [FailureCause.STAGE]
+    fail_attempt(harness, worker, FailureCause.STAGE)
+    assert (harness.last_dispatch().attempt, harness.last_dispatch().retried_causes) == (2, [])
+
+
 def test_task_at_maximum_timeout_fails_without_retry_and_explains_why(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
