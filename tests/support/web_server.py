@@ -19,14 +19,17 @@ class FakeResponse:
     unannounced: bool = False  # Send no Content-Length, so that the body ends when the connection closes.
     stalls: bool = False  # Stop in the middle of the body until the server shuts down.
     drips: bool = False  # Keep sending single bytes until the client disconnects or the server shuts down.
+    sent_bytes: int | None = None  # Close the connection after this much of the body.
+    then: FakeResponse | None = None  # The response to the next request for the same path.
 
 
 class WebServer:
-    """Serves `pages` by path, and records the `Host` header of each request, and the path and body of each POST."""
+    """Serves `pages` by path, and records the `Host` and `Range` of each request, and each POST's path and body."""
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
         self.pages: dict[str, FakeResponse] = {}
         self.hosts: list[str] = []
+        self.ranges: list[str] = []
         self.posts: list[tuple[str, bytes]] = []
         self.request_received = threading.Event()
         self.stopping = threading.Event()
@@ -60,8 +63,11 @@ class WebServer:
 
             def do_GET(self) -> None:
                 web.hosts.append(self.headers["Host"])
+                web.ranges.append(self.headers.get("Range", ""))
                 web.request_received.set()
                 page = web.pages.get(self.path, FakeResponse(b"nothing here", 404))
+                if page.then is not None:
+                    web.pages[self.path] = page.then
                 self.send_response(page.status)
                 for name, value in page.headers.items():
                     self.send_header(name, value)
@@ -69,6 +75,9 @@ class WebServer:
                     size_bytes = len(page.body) if page.announced_bytes is None else page.announced_bytes
                     self.send_header("Content-Length", str(size_bytes))
                 self.end_headers()
+                if page.sent_bytes is not None:
+                    self.wfile.write(page.body[: page.sent_bytes])
+                    return
                 half = len(page.body) // 2
                 self.wfile.write(page.body[:half])
                 self.wfile.flush()

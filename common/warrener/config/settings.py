@@ -146,7 +146,7 @@ class WorkerSettings(CommonSettings):
     enabled for `warrener up`, the embedded server and the hosts of an installation file.
     """
     max_suspension: PositiveDuration = timedelta(hours=12)
-    """How long a job on this host stays suspended while no scheduler extends its lease, before it is killed.
+    """How long a job or transfer on this host stays suspended while no scheduler extends its lease, before it ends.
 
     With a longer time, jobs survive longer outages, but abandoned ones keep their memory and locks for longer.
     On a single user's server, the default is one minute.

@@ -102,6 +102,12 @@ def empty_trash(directory: Path, on_file: FileCallback) -> int:
     return failures
 
 
+def remove_entry(dir_fd: int, name: str) -> None:
+    """Remove as much as possible of a file or a directory tree in an open directory, without following symlinks."""
+    if not _try_unlink(dir_fd, name):
+        _remove_directory((dir_fd,), name, lambda: None)
+
+
 def remove_tree(path: str) -> None:
     """Move a directory to the trash and remove it, without listing its siblings. Raises `OSError` if it cannot move."""
     directory, _, name = path.rpartition("/")

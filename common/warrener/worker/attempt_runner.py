@@ -128,7 +128,7 @@ class AttemptRunner:
         if attempt.assignment.stop_reason == "revoked":
             return None
         has_lingering_thread = attempt.assignment.lingering_thread is not None
-        if attempt.timed_out:
+        if attempt.assignment.timed_out:
             suffix = f"; {LINGERING_THREAD_NOTE}" if has_lingering_thread else " and was stopped"
             message = f"it ran longer than its timeout of {attempt.dispatch.timeout_s:g} s{suffix}"
             return results.build_failure(FailureCause.TIMEOUT, message, _get_duration_s(attempt))
@@ -153,7 +153,7 @@ class AttemptRunner:
         if remaining_s > 0:
             attempt.timer = loop.call_later(min(remaining_s, limit_s), self._on_timeout, attempt, limit_s)
         elif attempt.assignment.stop_reason is None:
-            attempt.timed_out = True
+            attempt.assignment.timed_out = True
             attempt.stop("cancelled")
 
 
@@ -192,7 +192,7 @@ def _has_exceeded_timeout(attempt: ActiveAttempt) -> bool:
     is stalled, so that the timer fires before the loop sees the result.
     """
     took_s, timeout_s = attempt.assignment.duration_s, attempt.dispatch.timeout_s
-    return attempt.timed_out and took_s is not None and timeout_s is not None and took_s >= timeout_s
+    return attempt.assignment.timed_out and took_s is not None and timeout_s is not None and took_s >= timeout_s
 
 
 def _is_current_task(attempt: ActiveAttempt) -> bool:

@@ -76,10 +76,16 @@ class AssignedAttempt:
     log: LogWriter = field(repr=False)
     """Receives the task's log output as it is produced, until `execute` returns or raises."""
     stop_reason: Literal["cancelled", "revoked"] | None = None
+    timed_out: bool = False
+    """Whether the attempt was cancelled because of its timeout."""
     timeout_start_s: float = float("-inf")
     """The event loop time from which the timeout counts, if the work had to wait first. Infinite while it waits."""
     is_suspendable: bool = False
     """Whether the work pauses by itself while its lease is expired, so that the worker need not stop it."""
+    max_suspension_s: float | None = None
+    """How long after the end of its lease the worker stops suspendable work, unless that work has its own limit."""
+    on_lease_extended: Callable[[], None] | None = field(default=None, repr=False)
+    """Set by the executor, to be called after `lease_until_s` has grown."""
     lingering_thread: Future[Any] | None = None
     """A thread that is still running although the attempt was stopped. It keeps its slots until it exits."""
     duration_s: float | None = None

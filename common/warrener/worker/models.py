@@ -102,7 +102,6 @@ class ActiveAttempt:
     """Whether that task was cancelled deliberately, for the assignment's `stop_reason`."""
     timer: asyncio.TimerHandle | None = None
     """The timer that stops the attempt when its timeout expires."""
-    timed_out: bool = False
     result: AttemptResult | None = None
     finished: bool = False
     """Whether the attempt has run to its end or has been dropped."""

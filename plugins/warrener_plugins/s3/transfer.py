@@ -11,7 +11,7 @@ a directory must not arrive with files missing.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 from typing import Final, Self
@@ -24,6 +24,7 @@ from warrener.files.transfers.base import (
     DirectoryManifestEntry,
     ObjectStoreTransfer,
     SensorFileStatus,
+    SourceChangedError,
     TransferContext,
     TransferredFile,
     TransferSourceFile,
@@ -34,6 +35,7 @@ from warrener_plugins.s3.client import (
     PART_BYTES,
     S3AccessError,
     S3Client,
+    S3ConflictError,
     S3Error,
     S3MissingBucketError,
     S3Object,
@@ -79,13 +81,21 @@ class S3Transfer(ObjectStoreTransfer):
         async with AsyncExitStack() as stack:
 
             def read(start: int) -> AsyncIterator[bytes]:
-                chunks = self._client.read(found, start)
+                chunks = self._read(found, start)
                 stack.push_async_callback(chunks.aclose)
                 return chunks
 
             yield TransferSourceFile(
                 location, read, found.size_bytes, mtime_s=found.mtime_s, sha256=found.sha256, version=found.etag
             )
+
+    async def _read(self, found: S3Object, start: int) -> AsyncGenerator[bytes]:
+        try:
+            async with aclosing(self._client.read(found, start)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+        except S3ConflictError as error:
+            raise SourceChangedError(found.url) from error
 
     async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
         self._check_access(location, writing=True)

@@ -24,6 +24,7 @@ from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     ObjectStoreTransfer,
     Transfer,
+    TransferOwner,
     TransferSourceFile,
     WritableTransfer,
 )
@@ -35,6 +36,7 @@ from warrener_services.data_staging.transfers.file import DirectoryTransfer
 DATA = Random(0).randbytes(300_000)  # noqa: S311 - test data
 DIGEST = hashlib.sha256(DATA).hexdigest()
 RUN = RunId("0123456789abcdef")
+OWNER = TransferOwner("0123456789abcdef")
 
 
 @dataclass(frozen=True)
@@ -270,7 +272,7 @@ class TransferTestSuite:
         for name, data in files.items():
             await run_files.store(make_source(data), f"out/{name}")
         for copy in ((run_files, "out/", directories, url), (directories, url, run_files, "back/")):
-            await transfer_directory(*copy, owner="test", expect=lambda _: None, observer=lambda source: source)
+            await transfer_directory(*copy, owner=OWNER, expect=lambda _: None, observer=lambda source: source)
         assert {name: (run_dir / "back" / name).read_bytes() for name in files} == files
 
     async def test_objects_are_matched_and_their_versions_follow_their_content(

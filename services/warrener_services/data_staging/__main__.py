@@ -24,7 +24,7 @@ async def run(
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     async with TransferRegistry(settings) as transfers, open_site_files(settings, get_site(settings)) as stores:
         transfers.load("file")  # This reports mistakes in WARRENER_STAGE_ROOTS at startup.
-        executor = StageExecutor(transfers, stores)
+        executor = StageExecutor(transfers, stores, settings.max_suspension)
         await run_worker(settings, broker, executor, slot_group=slot_group)
 
 

@@ -2,6 +2,10 @@
 
 It also checks file and URL sensors, with the same access restrictions as staging. A check distinguishes "not there
 yet", which is a result, from "cannot check right now", which is an error.
+
+An outage does not stop a stage task. While its lease is expired, a copy replaces no destination. It also pauses, unless
+its source could not continue after the pause: such a copy goes on into a partial file that no other attempt uses.
+Publishing goes on too, because it holds a lock on its destination, and never replaces the results of a later run.
 """
 
 from __future__ import annotations
@@ -14,16 +18,18 @@ import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from http import HTTPStatus
 from itertools import islice
 from typing import Final, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 from weakref import WeakValueDictionary
 
-from warrener.core.backoff import retry_while_unavailable
+from warrener.config.settings import WorkerSettings
+from warrener.core.backoff import Backoff, retry_while_unavailable
 from warrener.core.concurrency import map_concurrently
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.sizes import format_size
@@ -35,13 +41,17 @@ from warrener.files.relay import RelayedStore
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
+    ResumePoint,
     Transfer,
+    TransferInterruptedError,
     TransferredFile,
     TransferSourceFile,
     WritableTransfer,
+    is_object_url,
 )
 from warrener.files.transfers.directory_listing import NoMatchError, get_base_dir, join_location
 from warrener.files.transfers.http import RestrictedHttpClient
+from warrener.files.transfers.receiver import restart_if_needed
 from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
@@ -50,6 +60,7 @@ from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError, uses_own_credentials
 from warrener.worker.executor import AssignedAttempt
+from warrener.worker.transfers import TransferSuspension, keep_partial_files_for_retry
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
@@ -57,16 +68,17 @@ from warrener.workflows.published_outputs import PublishResult, describe_publica
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
-from warrener_services.data_staging.directory_copy import transfer_directory
+from warrener_services.data_staging.directory_copy import MAX_RECONNECT_DELAY_S, transfer_directory
 from warrener_services.data_staging.job_host import (
     copy_into_host_store,
     find_host_stores,
     open_outputs_on_host,
 )
 from warrener_services.data_staging.publishing import BucketPublisher, offer_to_client, publish_to_directory
-from warrener_services.data_staging.task_files import TaskDirectoryTransfer
-from warrener_services.data_staging.transfers.file import FileUrlTransfer
+from warrener_services.data_staging.task_files import FinishedItem, TaskDirectoryTransfer
+from warrener_services.data_staging.transfers.file import FileUrlTransfer, LocalTransfer
 
+_DEFAULT_MAX_SUSPENSION: Final = WorkerSettings.model_fields["max_suspension"].default
 _PROGRESS_INTERVAL_S: Final = 1.0
 _MAX_LOGGED_PATHS: Final = 1_000
 
@@ -158,11 +170,18 @@ class StageExecutor:
     Args:
         transfers: The worker's transfers.
         stores: The stores that the worker can reach. The default is that of each attempt's site alone.
+        max_suspension: How long a task whose lease has expired waits for a scheduler.
     """
 
     kind = TaskKind.STAGE
 
-    def __init__(self, transfers: TransferRegistry, stores: SiteFiles | None = None) -> None:
+    def __init__(
+        self,
+        transfers: TransferRegistry,
+        stores: SiteFiles | None = None,
+        max_suspension: timedelta = _DEFAULT_MAX_SUSPENSION,
+    ) -> None:
+        self._max_suspension = max_suspension
         self._stores = stores
         self._transfers, self._settings = transfers, transfers.context.settings
         self._http = RestrictedHttpClient(self._settings.stage_hosts, is_trusted=uses_own_credentials(self._settings))
@@ -186,7 +205,9 @@ class StageExecutor:
             run_site=dispatch.run_site,
             upload_link=dispatch.code_address,
         )
-        run, hash_spec = TaskDirectoryTransfer(assignment, files), partial(self._hash_sources, assignment, files)
+        suspension = TransferSuspension(assignment, self._max_suspension.total_seconds())
+        run = TaskDirectoryTransfer(assignment, files, suspension.wait_for_lease)
+        hash_spec = partial(self._hash_sources, assignment, files)
         try:
             if FILES_FIELD in dispatch.body:
                 if not (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:
@@ -232,10 +253,15 @@ class StageExecutor:
         copies = [await self._plan_copy(item, spec, upstream, run) for item in items]
         destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
         _check_distinct(items, destinations)
-        transferred = await self._copy_when_logged_in(copies, run, assignment)
-        _check_nothing_overwritten(items, destinations, transferred)
-        await run_in_thread(run.add_outputs, _iter_incoming_files(items, transferred))
-        await run.commit(normalize_path(item.to) for item in items if item.is_incoming and item.is_directory)
+        remove_partial_files = partial(_remove_partial_files, copies, run)
+        async with keep_partial_files_for_retry(assignment, run.owner, remove_partial_files):
+            transferred = await self._copy_when_logged_in(copies, run, assignment)
+            _check_nothing_overwritten(items, destinations, transferred)
+            await run.owner.wait_for_lease()
+            await run_in_thread(run.add_outputs, _iter_incoming_files(items, transferred))
+            await run.commit(normalize_path(item.to) for item in items if item.is_incoming and item.is_directory)
+        if dispatch.attempt > 1 or any(item.is_directory for item in items):
+            await run_in_thread(remove_partial_files)  # Those of a source that has changed were not used.
         return _build_output(
             [_describe_file(item, file) for item, files in zip(items, transferred, strict=True) for file in files]
         )
@@ -310,14 +336,23 @@ class StageExecutor:
         progress = StagingProgressTracker(assignment, len(copies))
 
         async def try_copy(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
+            await run.owner.wait_for_lease()
             if copy.host_store and (files := await copy_into_host_store(copy.item, copy.reader, copy.host_store, run)):
                 return files
             if copy.item.is_directory:
                 return await _copy_directory(copy, run, progress)
-            return [await self._copy_file(copy, run, assignment, progress)]
+            try:
+                return [await self._copy_file(copy, run, assignment, progress)]
+            except TransferInterruptedError as error:
+                needs_login = isinstance(error.__cause__, LoginRequiredError)
+                if needs_login or await copy.writer.find_resume_point(copy.item.to, run.owner) is None:
+                    raise
+                # Failing would discard the bytes that an earlier attempt has received.
+                raise StorageUnavailableError(str(error)) from error
 
         async def copy_item(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
-            files = await retry_while_unavailable(partial(try_copy, copy), assignment.report_wait)
+            request = partial(restart_if_needed, partial(try_copy, copy))
+            files = await retry_while_unavailable(request, assignment.report_wait)
             assignment.log("stdout", copy.describe(files))
             return files
 
@@ -335,20 +370,97 @@ class StageExecutor:
         item, reader, writer, _ = copy
 
         async def store(source: TransferSourceFile) -> TransferredFile:
-            expected = replace(source, sha256=item.sha256 or source.sha256)
-            return await writer.store(progress.observe_single_file(expected), item.to)
+            if finished and await _is_still_there(finished, copy, source, run):
+                progress.expect(0)
+                return TransferredFile(item.to, finished.size_bytes, finished.sha256)
+            expected = replace(source, sha256=item.sha256 or source.sha256, owner=run.owner)
+            file = await writer.store(progress.observe_single_file(_wait_out_outages(expected)), item.to)
+            if source.version:
+                record = FinishedItem(version=source.version, size_bytes=file.size_bytes, sha256=file.sha256)
+                await run_in_thread(run.record_finished, item, record)
+            return file
 
+        finished = await run_in_thread(run.find_finished, item)
+        point = await writer.find_resume_point(item.to, run.owner)
+        if point is None and finished is not None:
+            point = ResumePoint(finished.size_bytes, finished.version)
+        opened = reader.open(item.source) if point is None else reader.reopen(item.source, point)
         if item.sha256 is None or not item.is_incoming or not reader.is_remote:
-            async with reader.open(item.source) as source:
+            async with opened as source:
                 return await store(source)
         # The source is opened even if the store has its content, so that a location can still deny access.
         name, lock = normalize_path(item.to), (assignment.dispatch.project, item.sha256)
-        async with self._download_locks.setdefault(lock, asyncio.Lock()), reader.open(item.source) as source:
+        async with self._download_locks.setdefault(lock, asyncio.Lock()), opened as source:
             if not await run_in_thread(run.add_stored_output, name, item.sha256, source):
                 await store(source)
                 await run_in_thread(run.add_outputs, [(name, item.sha256)])
                 await run_in_thread(run.advertise, item.sha256)
         return TransferredFile(name, run.outputs[name].size_bytes, item.sha256)
+
+
+async def _is_still_there(
+    finished: FinishedItem, copy: _StageItemTransfer, source: TransferSourceFile, run: TaskDirectoryTransfer
+) -> bool:
+    """Return whether an earlier attempt's copy is of this source, and is intact at its destination or in the store."""
+    item = copy.item
+    if source.version != finished.version or source.size_bytes not in (None, finished.size_bytes):
+        return False
+    if item.sha256 not in (None, finished.sha256) or not isinstance(copy.writer, DirectoryCapableTransfer):
+        return False
+    directory = get_base_dir(item.to)
+    name = item.to.removeprefix(directory)
+    path = name if item.is_incoming or is_object_url(item.to) else unquote(name)
+    if list(await copy.writer.compute_checksums(directory, [path])) == [finished.sha256]:
+        return True
+    if not item.is_incoming:
+        return False
+    return await run_in_thread(run.add_stored_output, normalize_path(item.to), finished.sha256, source)
+
+
+def _wait_out_outages(source: TransferSourceFile) -> TransferSourceFile:
+    """Wrap a source so that reading it waits while its host is unreachable, or its owner's lease is expired.
+
+    A source that is not seekable could not continue after a pause, so it waits for the lease only at its end.
+    """
+    owner = source.owner
+    assert owner is not None
+
+    async def read(start: int) -> AsyncIterator[bytes]:
+        offset = start
+        backoff = None
+        while True:
+            try:
+                async for chunk in source.read(offset):
+                    if backoff is not None:
+                        backoff = None
+                        owner.report_wait("")
+                    if source.seekable:
+                        await owner.wait_for_lease()
+                    offset += len(chunk)
+                    yield chunk
+                break
+            except TransferInterruptedError as error:
+                if not source.seekable:
+                    raise
+                owner.report_wait(f"waiting for the source: {error}")
+                backoff = backoff or Backoff(initial_s=0.1, max_s=MAX_RECONNECT_DELAY_S)
+                await backoff.wait()
+        await owner.wait_for_lease()
+
+    return replace(source, read=read)
+
+
+def _remove_partial_files(copies: Sequence[_StageItemTransfer], run: TaskDirectoryTransfer) -> None:
+    """Remove what a task's downloads have left unfinished, in its own directory and beside `file:` destinations."""
+    run.remove_incoming()
+    writers: dict[str, LocalTransfer] = {}
+    for item, _, writer, _ in copies:
+        if not item.is_incoming and isinstance(writer, LocalTransfer):
+            # A staging directory is beside a new destination, or inside an existing one.
+            writers[get_base_dir(item.to.rstrip("/"))] = writer
+            writers[get_base_dir(item.to)] = writer
+    for directory, writer in writers.items():
+        writer.remove_partial_files(directory, run.owner)
 
 
 def _report_published(result: PublishResult, patterns: Sequence[str], assignment: AssignedAttempt) -> Json:
@@ -398,9 +510,9 @@ async def _copy_directory(
         item.source,
         writer,
         item.to,
-        owner=str(run.directory),
+        owner=run.owner,
         expect=progress.expect,
-        observer=progress.observe,
+        observer=lambda source: progress.observe(_wait_out_outages(source)),
     )
 
 

@@ -1,7 +1,7 @@
 """The run's end of a stage task's transfers, which is a directory between them and the store.
 
 Outgoing files are placed there first, and incoming files move from there into the store. The attempts of a task share
-the directory until one succeeds, so that a retry resumes an interrupted download.
+the directory until one succeeds, so that a retry resumes an interrupted download, and skips the finished items.
 """
 
 from __future__ import annotations
@@ -9,31 +9,51 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 
+from pydantic import BaseModel, ValidationError
+
 from warrener.core import system
+from warrener.core.errors import TaskFailedError
 from warrener.files.base import MissingContentError
 from warrener.files.manifest import Entry, overlay
 from warrener.files.run_directory import STAGING_DIR
 from warrener.files.run_files import RunFiles
-from warrener.files.transfers.base import TransferSourceFile
-from warrener.files.transfers.confined_paths import open_source
+from warrener.files.transfers.base import TransferOwner, TransferSourceFile
+from warrener.files.transfers.confined_paths import ConfinedPath, open_parent_dir, open_source
+from warrener.fs.safe_io import read_regular_file, write_atomically
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
+from warrener.fs.tree_removal import remove_entry
 from warrener.messages.files import TaskFiles
 from warrener.worker.executor import AssignedAttempt
+from warrener.worker.transfers import get_owner_id
+from warrener.workflows.spec.task_kinds import StageItemSpec
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
+
+_MAX_RECORD_BYTES = 4096
+
+
+class FinishedItem(BaseModel, defer_build=True):
+    """What an attempt has copied for an item: the `version` of the source, and the size and digest of its content."""
+
+    version: str
+    size_bytes: int
+    sha256: str
 
 
 class TaskDirectoryTransfer(DirectoryTransfer):
     """Reads the outputs of a task's upstream tasks, and writes its own. Locations are their relative paths."""
 
-    def __init__(self, assignment: AssignedAttempt, files: RunFiles) -> None:
+    def __init__(
+        self, assignment: AssignedAttempt, files: RunFiles, wait_for_lease: Callable[[], Awaitable[None]]
+    ) -> None:
         site, dispatch = assignment.site, assignment.dispatch
         self.assignment, self.files = assignment, files
         super().__init__(
             site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / STAGING_DIR / str(dispatch.n)
         )
+        self.owner = TransferOwner(get_owner_id(assignment), wait_for_lease, assignment.report_wait)
         self._outgoing = site.get_attempt_work_dir(dispatch.ref)
         self.outputs: dict[str, Entry] = {}
         """The incoming files that are in a store already."""
@@ -78,6 +98,22 @@ class TaskDirectoryTransfer(DirectoryTransfer):
             self.outputs[name] = build_entry(name, digest, source, os.fstat(descriptor).st_size)
         return name in self.outputs
 
+    def record_finished(self, item: StageItemSpec, finished: FinishedItem) -> None:
+        """Tell the task's later attempts what has been copied for an item. This blocks on disk I/O."""
+        path = self._get_record_path(item)
+        with suppress(OSError), open_parent_dir(path, create=True) as directory:
+            write_atomically(directory, path.name, finished.model_dump_json().encode())
+
+    def find_finished(self, item: StageItemSpec) -> FinishedItem | None:
+        """Return what an earlier attempt has copied for an item, if anything. This blocks on disk I/O."""
+        path = self._get_record_path(item)
+        with suppress(OSError, ValidationError), open_parent_dir(path) as directory:
+            return FinishedItem.model_validate_json(read_regular_file(path.name, _MAX_RECORD_BYTES, dir_fd=directory))
+        return None
+
+    def _get_record_path(self, item: StageItemSpec) -> ConfinedPath:
+        return self.resolve(self.owner.get_partial_name(item.source, item.to))
+
     def advertise(self, digest: str) -> None:
         """Tell the site's workers to advertise a stored download, so that tasks that need it come here. This blocks."""
         directory = self.assignment.site.input_cache_dir
@@ -96,7 +132,13 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         outputs = overlay([created, shared, [entry for entry in entries if entry.store]]).validate()
         if outputs := await self.files.add_iteration(outputs, self.assignment.dispatch):
             self.assignment.files = TaskFiles(await self.files.save(outputs), outputs.content_digest)
-        await run_in_thread(shutil.rmtree, self.directory.path, ignore_errors=True)
+        await self.owner.wait_for_lease()
+        await run_in_thread(self.remove_incoming)
+
+    def remove_incoming(self) -> None:
+        """Remove the directory that the task's attempts share. This blocks on disk I/O."""
+        with suppress(OSError, TaskFailedError), open_parent_dir(self.directory) as parent:
+            remove_entry(parent, self.directory.name)
 
     def remove_outgoing(self) -> None:
         """Remove the files of `check_out`. This blocks on disk I/O."""

@@ -436,7 +436,7 @@ class JobFiles:
     ) -> list[ContainerMount]:  # fmt: skip
         dispatch, warnings, spec = assignment.dispatch, list[str](), apply_default_image(spec, self._default_image)
         selected = resolved.selected
-        entries = [*resolved.entries, *await self._url_inputs.download(spec, files.local, report_wait)]
+        entries = [*resolved.entries, *await self._url_inputs.download(spec, files.local, report_wait, assignment)]
         if ignored := selected.inputs.ignored:
             warnings.append(
                 f"ignored {format_names(ignored)} in the workflow's directory, where only tasks should write"

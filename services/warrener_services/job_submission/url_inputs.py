@@ -5,15 +5,15 @@ valid relative path, so that no command has to be rewritten.
 
 The cache key has the versions that the object store reports, so a cache hit downloads nothing. Otherwise the worker
 downloads the objects into the project's store, and remembers the digest of each version. An unchanged object is thus
-downloaded again only after the store has lost it.
+downloaded again only after the store has lost it. The next attempt of a task resumes an interrupted download.
 """
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
@@ -29,10 +29,11 @@ from warrener.core.sizes import format_size
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, PathPatterns, iter_stems
-from warrener.files.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer
+from warrener.files.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer, TransferOwner
 from warrener.files.transfers.confined_paths import ConfinedPath
-from warrener.files.transfers.receiver import receive_file
+from warrener.files.transfers.receiver import receive_file, remove_partial_files, restart_if_needed
 from warrener.fs.threads import run_in_thread
+from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 
 if TYPE_CHECKING:
@@ -69,17 +70,24 @@ class UrlInputFetcher(AsyncCloseable):
         """Return a text for each of a job's objects that changes with its content, by URL."""
         return {file.path: f"{file.size_bytes} {file.version}" for file in await self._list(spec, report_wait)}
 
-    async def download(self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter) -> list[Entry]:
+    async def download(
+        self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter, assignment: AssignedAttempt
+    ) -> list[Entry]:
         """Download a job's objects into a store, and return their entries. This waits while a server is unavailable."""
 
         async def fetch(url: str) -> Entry:
-            request = partial(self._download, store, url)
+            request = partial(restart_if_needed, partial(self._download, store, url, owner))
             return await retry_while_unavailable(request, lambda reason: report_wait(reason or activity))
 
         if not (files := await self._list(spec, report_wait)):
             return []
+        from warrener.worker.transfers import get_owner_id, keep_partial_files_for_retry
+
         report_wait(activity := f"downloading inputs: {format_size(sum(file.size_bytes for file in files))}")
-        entries = await map_concurrently(fetch, [file.path for file in files], _CONCURRENT_FILES)
+        owner = TransferOwner(get_owner_id(assignment))
+        remove = partial(remove_partial_files, ConfinedPath(store.incoming_dir, (owner.id,)), owner)
+        async with keep_partial_files_for_retry(assignment, owner, remove):
+            entries = await map_concurrently(fetch, [file.path for file in files], _CONCURRENT_FILES)
         report_wait("")
         buckets = {tuple(entry.path.split("/")[:2]) for entry in entries}
         return [
@@ -116,7 +124,7 @@ class UrlInputFetcher(AsyncCloseable):
         except TaskFailedError:
             return ()
 
-    async def _download(self, store: DirectoryStore, url: str) -> Entry:
+    async def _download(self, store: DirectoryStore, url: str, owner: TransferOwner) -> Entry:
         async with (
             self._locks.setdefault(url, asyncio.Lock()),
             self._downloads,
@@ -124,12 +132,10 @@ class UrlInputFetcher(AsyncCloseable):
         ):
             version = f"{store.root} {url} {source.size_bytes} {source.version}"
             if (digest := await run_in_thread(_find_download, store, version)) is None:
-                path = await run_in_thread(store.get_incoming_path, secrets.token_hex(16))
-                try:
-                    digest = (await receive_file(source, ConfinedPath(path.parent, (path.name,)), staged=True)).sha256
-                    await run_in_thread(store.adopt, digest, path)
-                finally:
-                    await run_in_thread(path.unlink, missing_ok=True)
+                path = await run_in_thread(store.get_incoming_path, owner.get_partial_name(url))
+                destination = ConfinedPath(path.parent, (path.name,))
+                digest = (await receive_file(replace(source, owner=owner), destination, staged=True)).sha256
+                await run_in_thread(store.adopt, digest, path)
                 await run_in_thread(store.digests.remember_download, version, digest)
         return Entry(get_input_path(url), "file", 0o644, (source.mtime_s or 0) * 10**9, source.size_bytes or 0, digest)
 

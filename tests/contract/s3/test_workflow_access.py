@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -17,10 +17,12 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import get_input_path
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.dispatches import Dispatch
+from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_plugins.s3.client import S3Client, S3Object, split_url
+from warrener_plugins.s3.client import S3Client, S3Error, S3Object, split_url
 from warrener_plugins.s3.transfer import S3Transfer
-from warrener_plugins.testing.transfers import make_source, read_file
+from warrener_plugins.testing.transfers import DATA, RUN, make_source, read_file
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 
@@ -86,12 +88,45 @@ async def test_key_that_cannot_be_a_path_fails_the_listing(key):
         await S3Transfer(HostileClient(), None).build_manifest("s3://data/set/")
 
 
+def assign(site, *retried_causes):
+    dispatch = Dispatch(
+        run=RUN, n=0, attempt=1, task_name="job", workflow="w", task_kind="job", body={}, retried_causes=retried_causes
+    )
+    return AssignedAttempt(dispatch, site, "", "b", None, print)
+
+
+@pytest.mark.parametrize(("retried_causes", "second_start"), [(["stage"], 1000), ([], 0)])
+async def test_next_attempt_resumes_an_input(site, bucket, monkeypatch, retried_causes, second_start):
+    async def read_one_part_at_first(client, source, start):
+        starts.append(start)
+        async with aclosing(read(client, source, start)) as chunks:
+            async for chunk in chunks:
+                yield chunk
+                if len(starts) == 1:
+                    raise S3Error("the line was cut")
+
+    starts = []
+    read = S3Client.read
+    monkeypatch.setattr(S3Client, "read", read_one_part_at_first)
+    monkeypatch.setattr("warrener_plugins.s3.client.PART_BYTES", 1000)
+    bucket.write("a", DATA[:5000])
+    spec = JobSpec(argv=["true"], inputs=[f"{bucket.url}/a"])
+    store = open_store(site, "default")
+    async with UrlInputFetcher(SiteSettings(stage_roots=bucket.url)) as fetcher:
+        with pytest.raises(S3Error, match="the line was cut"):
+            await fetcher.download(spec, store, print, assign(site, *retried_causes))
+        entries = await fetcher.download(spec, store, print, assign(site))
+    assert store.read(entries[0].key) == DATA[:5000]
+    assert starts == [0, second_start]
+    assert list(store.incoming_dir.iterdir()) == []
+
+
 async def test_jobs_share_a_download_until_it_or_its_object_changes(site, bucket):
     spec, old, new = JobSpec(argv=["true"], inputs=[f"{bucket.url}/a"]), b"o" * 2**20, b"n" * 2**20
     async with UrlInputFetcher(SiteSettings(stage_roots=bucket.url)) as fetcher:
 
         async def fetch():
-            entries = await fetcher.download(spec, store, lambda _: None)
+            entries = await fetcher.download(spec, store, lambda _: None, assign(site))
             return store.get_path(entries[0].key)
 
         store = open_store(site, "default")
@@ -117,6 +152,6 @@ async def test_inputs_wait_for_the_server(site, bucket, monkeypatch):
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     monkeypatch.setattr("warrener_plugins.s3.transfer.S3Client", partial(S3Client, retry_delays_s=()))
     async with UrlInputFetcher(SiteSettings(stage_roots=bucket.url)) as fetcher:
-        assert await fetcher.download(spec, open_store(site, "default"), report_wait)
+        assert await fetcher.download(spec, open_store(site, "default"), report_wait, assign(site))
     assert "is unavailable" in reasons[0]
     assert not reasons[-1]

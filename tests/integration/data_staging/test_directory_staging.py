@@ -7,10 +7,9 @@ import hashlib
 import os
 import shutil
 import signal
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import asyncssh
 import pytest
@@ -24,14 +23,13 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
-from warrener.files.transfers.base import TransferSourceFile
-from warrener.files.transfers.confined_paths import confine_path
 from warrener.files.transfers.receiver import IncomingFile
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.sftp.files import ResumableSftpFile
+from warrener_services.data_staging.transfers.file import LocalTransfer
+from warrener_services.data_staging.transfers.sftp.files import ResumableSftpFile, SftpSource
 
 RUN = RunId("0123456789abcdef")
 TREE = {"a.csv": b"a", "deep/er/b c#%.csv": b"bb", "deep/empty": b"", "été/日本.txt": os.urandom(70_000)}
@@ -79,11 +77,13 @@ class StagingTestbed:
             ssh=client,
         )
         self.printed: list[str] = []
+        self.retried_causes: list[FailureCause] = []
 
     async def stage(self, source: str, to: str, **more: Json) -> dict[str, Json]:
         dispatch = Dispatch(
             run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
             body={"items": [{"from": source, "to": to, **more}]}, layers=[store_directory(self.site, self.run)],
+            retried_causes=self.retried_causes,
         )  # fmt: skip
         self.assignment = AssignedAttempt(
             dispatch, self.site, "", InstanceId("b"), None, lambda _stream, text, _missing=0: self.printed.append(text)
@@ -213,6 +213,7 @@ async def test_retry_transfers_only_missing_files(
     write(testbed.places[direction] / "data", {f"{number:02}": os.urandom(1000) for number in range(20)})
     transfer = testbed.transfers.load("file" if direction == "file" else "sftp")
     opened, real = [], transfer.open
+    testbed.retried_causes = [FailureCause.STAGE]
 
     def cut(location: str):
         opened.append(location)
@@ -228,6 +229,40 @@ async def test_retry_transfers_only_missing_files(
     assert read(testbed.run / "in") == read(testbed.places[direction] / "data")
     assert len(opened) <= 15 + 20 - 7  # At the failure, 14 transfers had started, and 7 of them were still in progress.
     assert [path.name for path in testbed.run.iterdir()] == ["in"]
+
+
+@pytest.mark.parametrize("direction", ["file", "one"])
+async def test_staged_file_that_lost_its_content_is_transferred_again(
+    testbed: StagingTestbed, direction: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(testbed.places[direction] / "data", {"a": b"carrots", "b": b"beets"})
+    source, to = f"{testbed.urls[direction]}/data/", f"{testbed.urls['file']}/copy/"
+    testbed.retried_causes = [FailureCause.STAGE]
+    with monkeypatch.context() as patch:
+        patch.setattr(LocalTransfer, "commit_directory", lose_power)
+        with pytest.raises(TaskFailedError, match="the power failed"):
+            await testbed.stage(source, to)
+    (staged,) = testbed.places["file"].glob(".*.part/a")
+    before = staged.stat()
+    staged.write_bytes(bytes(7))
+    os.utime(staged, ns=(before.st_atime_ns, before.st_mtime_ns))
+    await testbed.stage(source, to)
+    assert read(testbed.places["file"] / "copy") == {"a": b"carrots", "b": b"beets"}
+
+
+async def lose_power(*_args: object) -> None:
+    raise TaskFailedError(FailureCause.STAGE, "the power failed")
+
+
+async def test_last_attempt_removes_its_staging_directory(
+    testbed: StagingTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(testbed.run / "out", TREE)
+    write(testbed.places["file"], {".0123456789abcdef0123456789abcdef.part": b"of another task"})
+    monkeypatch.setattr(LocalTransfer, "commit_directory", lose_power)
+    with pytest.raises(TaskFailedError, match="the power failed"):
+        await testbed.stage("out/", f"{testbed.urls['file']}/out/")
+    assert [path.name for path in testbed.places["file"].iterdir()] == [".0123456789abcdef0123456789abcdef.part"]
 
 
 async def cut_off(moving: asyncio.Task[object], directory: Path) -> None:
@@ -247,11 +282,8 @@ async def test_large_file_transfer_resumes_after_restart(
     places, urls = {**testbed.places, "run": testbed.run}, {**testbed.urls, "run": "."}
     (places[start] / "large").write_bytes(data)
     source, to = f"{urls[start]}/large".removeprefix("./"), f"{urls[end]}/arrived".removeprefix("./")
-    more: dict[str, Json] = {"sha256": hashlib.sha256(data).hexdigest()} if end == "run" else {}
     monkeypatch.setattr("asyncssh.SFTPClient.supports_remote_copy", False)
-    await cut_off(
-        asyncio.create_task(testbed.stage(source, to, **more)), testbed.incoming if end == "run" else places[end]
-    )
+    await cut_off(asyncio.create_task(testbed.stage(source, to)), testbed.incoming if end == "run" else places[end])
 
     written = []
     for arrival in (IncomingFile, ResumableSftpFile):
@@ -259,36 +291,13 @@ async def test_large_file_transfer_resumes_after_restart(
         monkeypatch.setattr(
             arrival, "write", lambda self, *a, write=write: written.append(len(a[-1])) or write(self, *a)
         )
-    await testbed.stage(source, to, **more)
+    await testbed.stage(source, to)
     assert (places[end] / "arrived").read_bytes() == data
     assert sum(written) <= len(data) - 25_000_000 + 8 * 1024 * 1024
     assert not list(places[end].glob(".*.part"))
 
 
-def counting(write: Callable[..., Any], written: list[int]) -> Callable[..., Any]:
-    def write_and_count(self: object, *args: Any) -> Any:
-        written.append(len(args[-1]))
-        return write(self, *args)
-
-    return write_and_count
-
-
-async def test_partial_file_with_wrong_content_does_not_corrupt_large_file(
-    testbed: StagingTestbed, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    data = os.urandom(20_000_000)
-    (testbed.places["one"] / "large").write_bytes(data)
-    sha256 = hashlib.sha256(data).hexdigest()
-    source = TransferSourceFile("large", unread, len(data), sha256=sha256)
-    arrival = IncomingFile(source, confine_path(testbed.incoming, "arrived"), staged=False)
-    arrival.write(os.urandom(5_000_000))
-    arrival.close()
-    assert len(read(testbed.incoming)) == 1
-    await testbed.stage(f"{testbed.urls['one']}/large", "arrived", sha256=sha256)
-    assert read(testbed.run) == {"arrived": data}
-
-
-def unread(_start: int) -> AsyncIterator[bytes]:
+def unread(*_args: object) -> AsyncIterator[bytes]:
     raise AssertionError("nobody reads it")
 
 
@@ -311,7 +320,7 @@ async def test_copy_within_one_host_is_done_on_that_host(
     testbed: StagingTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(testbed.places["one"], {"a": os.urandom(100_000)})
-    monkeypatch.setattr(ResumableSftpFile, "iter_chunks", unread)
+    monkeypatch.setattr(SftpSource, "read", unread)
     await testbed.stage(f"{testbed.urls['one']}/a", f"{testbed.urls['one']}/b")
     assert (testbed.places["one"] / "b").read_bytes() == (testbed.places["one"] / "a").read_bytes()
 

@@ -150,16 +150,12 @@ async def test_error_reports_that_no_roots_are_configured(sshd: SshServer, tmp_p
         await place.fetch_text()
 
 
-@pytest.mark.parametrize("direction", ["fetch", "deliver"])
-async def test_transfer_resumes_after_disconnect(sshd: SshServer, testbed: SftpTestbed, direction: str) -> None:
+async def test_upload_resumes_after_disconnect(sshd: SshServer, testbed: SftpTestbed) -> None:
     data = os.urandom(60_000_000)
-    source = testbed.archive / "large" if direction == "fetch" else testbed.run / "large"
+    source = testbed.run / "large"
     source.write_bytes(data)
-    target = testbed.run / "arrived" if direction == "fetch" else testbed.archive / "arrived"
-    if direction == "fetch":
-        moving = asyncio.create_task(fetch_file(testbed.transfer, f"{testbed.url}/large", target))
-    else:
-        moving = asyncio.create_task(deliver_file(testbed.transfer, source, f"{testbed.url}/arrived"))
+    target = testbed.archive / "arrived"
+    moving = asyncio.create_task(deliver_file(testbed.transfer, source, f"{testbed.url}/arrived"))
     await wait_until(lambda: any(part.stat().st_size > 8_000_000 for part in target.parent.glob(".*.part")))
     for pid in list_descendants(sshd.process.pid):
         with suppress(OSError):

@@ -25,6 +25,7 @@ from tests.support.waiting import wait_until
 from warrener.files.transfers.base import TransferSourceFile
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.scp.direct_copy import _build_from_option
+from warrener_plugins.testing.transfers import OWNER
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 
@@ -96,7 +97,7 @@ async def test_concurrent_copies_bypass_workers_and_preserve_other_keys(pair: Ho
 async def test_only_small_files_of_directory_are_relayed_through_worker(pair: HostPair) -> None:
     (pair.directory / "data/small").write_bytes(b"small")
     worker, source, to = pair.worker(), f"sftp://{pair.roots[0]}/data/", f"sftp://{pair.roots[1]}/new/"
-    await transfer_directory(worker, source, worker, to, owner="", expect=lambda _: None, observer=pair.counted)
+    await transfer_directory(worker, source, worker, to, owner=OWNER, expect=lambda _: None, observer=pair.counted)
     assert {file.name: file.read_bytes() for file in (pair.directory / "new").iterdir()} == {
         NAME: DATA,
         "small": b"small",

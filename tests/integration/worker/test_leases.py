@@ -21,6 +21,7 @@ from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.usage_and_progress import ProgressReport
 from warrener.scheduling.attempt_progress import update_progress
 from warrener.worker.executor import AssignedAttempt
+from warrener.worker.transfers import TransferSuspension
 
 
 @virtual_time
@@ -76,6 +77,30 @@ async def test_attempt_stops_unreported_before_unextended_lease_expires() -> Non
         heartbeat = await scheduler.next_heartbeat(lambda heartbeat: not heartbeat.attempts)
         assert heartbeat.free == 2
     assert scheduler.has_no_message(ReportBatch)
+
+
+@virtual_time
+async def test_suspendable_attempt_survives_an_outage_until_its_limit() -> None:
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    extended = asyncio.Event()
+
+    async def transfer(assignment: AssignedAttempt) -> None:
+        TransferSuspension(assignment, max_suspension_s=600)
+        assignment.on_lease_extended = extended.set
+        await run_forever(assignment)
+
+    executor.actions[0] = transfer
+    async with WorkerHarness(scheduler, executor, SITE):
+        claims = await dispatch_and_grant(scheduler)
+        heartbeat = await scheduler.next_heartbeat(lambda _: now_s() > 500)
+        sent_s = now_s()
+        await scheduler.extend(heartbeat)
+        await extended.wait()
+        await asyncio.sleep(625)
+        assert not executor.stopped
+        await executor.wait_until(lambda: bool(executor.stopped))
+        assert executor.stopped == [(claims.claims[0].ref, "revoked")]
+        assert 630 <= now_s() - sent_s <= 631.1
 
 
 @virtual_time

@@ -1,4 +1,4 @@
-"""A private nginx on 127.0.0.1, as a reverse proxy for a gateway."""
+"""A private nginx on 127.0.0.1, as a reverse proxy for a gateway or as a file server."""
 
 from __future__ import annotations
 
@@ -99,6 +99,19 @@ class NginxServer:
         upstream_path, host_header = ("/", "$proxy_host") if self.rewriting else ("", "$http_host")
         values = {"host": HOST, "buffering": buffering, "upstream_path": upstream_path, "host_header": host_header}
         return _SERVER.format_map(vars(self) | values)
+
+
+class StaticNginxServer(NginxServer):
+    """An nginx that serves the files in `root`, with further `directives` in its `server` block."""
+
+    def __init__(self, directory: Path, directives: str = "") -> None:
+        super().__init__(directory, upstream_port=0, base_path="")
+        self.root = directory / "www"
+        self.root.mkdir(parents=True)
+        self._directives = directives
+
+    def _build_server_block(self) -> str:
+        return f"server {{ listen {HOST}:{self.port}; root {self.root}; {self._directives} }}"
 
 
 class TlsNginxServer(NginxServer):

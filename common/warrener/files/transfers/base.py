@@ -19,8 +19,10 @@ docs/reference/plugins.md.
 
 from __future__ import annotations
 
+import hashlib
+import re
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import lru_cache
@@ -37,10 +39,63 @@ if TYPE_CHECKING:
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 """The delays before resuming after consecutive interruptions with no progress between them."""
+MAX_CLOCK_SKEW_S: Final = 60
+"""How far a modification time must lie in the past before it counts as old, although another clock has set it."""
+PARTIAL_NAME_PATTERN: Final = re.compile(r"\.(?:[0-9a-f]{16}){1,2}\.part")
+"""The names of unfinished files and staging directories, with or without the ID of their `TransferOwner`."""
 
 
 class TransferInterruptedError(TaskFailedError):
     """A host became unreachable during a transfer. The transfer can resume when the host is back."""
+
+
+class CannotResumeError(TaskFailedError):
+    """A transfer cannot continue where it has stopped, so it must start again."""
+
+
+class SourceChangedError(CannotResumeError):
+    """A source no longer has the version with which it was opened."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            FailureCause.STAGE, f"cannot stage {name}: it has changed while it was read; retry when it is complete"
+        )
+
+
+async def _continue_at_once() -> None:
+    """Do nothing, because the work has no lease that could expire."""
+
+
+@dataclass(frozen=True, slots=True)
+class TransferOwner:
+    """The task to which the partial files of a transfer belong, so that each attempt finds those of the last one.
+
+    Attributes:
+        id: 16 hexadecimal digits, which are the same for all attempts of the task.
+        wait_for_lease: Returns once the attempt may continue. Await it before a destination is replaced.
+        report_wait: Receives the reason why the transfer waits, and an empty string when it continues.
+    """
+
+    id: str
+    wait_for_lease: Callable[[], Awaitable[None]] = _continue_at_once
+    report_wait: Callable[[str], None] = lambda _: None
+
+    def get_partial_name(self, *identity: object) -> str:
+        """Return a hidden file name that is the same for equal arguments, and does not reveal them."""
+        digest = hashlib.sha256(ascii(identity).encode()).hexdigest()
+        return f".{self.id}{digest[:16]}.part"
+
+    def owns(self, name: str) -> bool:
+        """Return whether a file name comes from `get_partial_name`."""
+        return name.startswith(f".{self.id}") and PARTIAL_NAME_PATTERN.fullmatch(name) is not None
+
+
+@dataclass(frozen=True, slots=True)
+class ResumePoint:
+    """How many bytes of a source an earlier attempt has received, and the `version` that the source had then."""
+
+    size_bytes: int
+    version: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +114,8 @@ class TransferSourceFile:
     Attributes:
         name: The name to show in messages.
         read: Yields the content from a given offset. If the file is not `seekable`, it can be called only once, with
-            the offset 0.
+            the offset 0. It raises `SourceChangedError` rather than yield bytes of another `version`. After a
+            `TransferInterruptedError`, it is called again with the offset that it has reached.
         size_bytes: The size, if it is known.
         stored_bytes: The space used on disk, which is less than the size for a sparse file.
         mode: The permission bits.
@@ -68,7 +124,9 @@ class TransferSourceFile:
         seekable: Whether reading can start at any offset.
         remote_location: The SSH host and the path of the file, for direct copies between hosts.
         descriptor: The open file, if it is on this host. It is cloned instead of read where that is possible.
-        version: In an object store, a text that changes whenever the content does, such as an ETag.
+        version: A text that changes whenever the content does, such as an ETag. It is written to disk, so it must
+            contain no secret. An interrupted transfer is resumed only if its source has a version or a digest.
+        owner: The task that copies the file, which the caller of `store` sets. Without one, no partial file is kept.
     """
 
     name: str
@@ -82,6 +140,7 @@ class TransferSourceFile:
     remote_location: tuple[SshHost, str] | None = None
     descriptor: int | None = None
     version: str = ""
+    owner: TransferOwner | None = None
 
     @property
     def remote_mode(self) -> int:
@@ -181,6 +240,13 @@ class Transfer(ABC):
         verifies the size and the checksum of the content.
         """
 
+    def reopen(self, location: str, point: ResumePoint) -> AbstractAsyncContextManager[TransferSourceFile]:  # noqa: ARG002
+        """Like `open`, but for a file that will probably be read from the given point on.
+
+        Override this only if opening a file already requests its content, as with HTTP.
+        """
+        return self.open(location)
+
     async def stat(self, location: str) -> SensorFileStatus | None:
         """Return the status of a file or directory for a `file` sensor, or `None` if it does not exist yet.
 
@@ -209,6 +275,10 @@ class WritableTransfer(Transfer):
         The file must appear atomically, and only after it is durable and `verify_transfer` has accepted its size and
         checksum. If the call fails or is cancelled, an existing file must remain unchanged.
         """
+
+    async def find_resume_point(self, location: str, owner: TransferOwner) -> ResumePoint | None:  # noqa: ARG002
+        """Return where `store` will probably resume the file at a location, if that is known before it is opened."""
+        return None
 
     def normalize_destination(self, location: str) -> str:
         """Return the canonical form of a destination, without a trailing slash.

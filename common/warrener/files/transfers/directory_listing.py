@@ -17,7 +17,6 @@ devices make the transfer fail, because a directory must arrive completely or no
 from __future__ import annotations
 
 import glob
-import re
 import stat
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -28,7 +27,7 @@ from urllib.parse import quote, unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.validation_messages import has_scheme
-from warrener.files.transfers.base import DirectoryManifestEntry, is_object_url
+from warrener.files.transfers.base import PARTIAL_NAME_PATTERN, DirectoryManifestEntry, is_object_url
 
 MAX_ENTRIES: Final = 100_000
 """The maximum number of files and directories that are examined."""
@@ -38,7 +37,6 @@ MAX_DEPTH: Final = 64
 """The maximum nesting depth of directories."""
 PLACEHOLDER_NAME: Final = "_"
 """Only files can be resolved, so a directory is resolved as the parent of a file with this arbitrary name."""
-_PARTIAL_FILE_PATTERN: Final = re.compile(r"\.[0-9a-f]{16}\.part")
 _MATCH_ALL: Final = ("",)
 _FORBIDDEN_CATEGORIES: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
 """Unicode categories that are rejected in names: control characters, surrogates, and line and paragraph separators."""
@@ -132,7 +130,7 @@ def _parse_glob(location: str) -> tuple[_GlobSegment, ...]:
 
 def _matches_glob(name: str, pattern: _GlobSegment) -> bool:
     if pattern == _MATCH_ALL:
-        return not _PARTIAL_FILE_PATTERN.fullmatch(name)  # Skip the partial files of transfers that are in progress.
+        return not PARTIAL_NAME_PATTERN.fullmatch(name)  # Skip the partial files of transfers that are in progress.
     is_hidden = name.startswith(".") and not pattern[0]
     return not is_hidden and fnmatchcase(name, "*".join(map(glob.escape, pattern)))
 

@@ -263,8 +263,13 @@ class RestrictedHttpClient:
         return ssl.create_default_context()
 
 
+def is_temporary_failure(response: httpx.Response) -> bool:
+    """Return whether a response says that the server is overloaded or broken, so that a later request may succeed."""
+    return response.is_server_error or response.status_code in _RETRYABLE_STATUSES
+
+
 async def _read_response(response: httpx.Response, max_bytes: int) -> HttpResponse:
-    if response.is_server_error or response.status_code in _RETRYABLE_STATUSES:
+    if is_temporary_failure(response):
         raise TargetDownError(f"the server answered HTTP {response.status_code}")
     body = await anext(response.aiter_raw(max_bytes), b"") if max_bytes else b""
     return HttpResponse(response.status_code, response.headers, body)

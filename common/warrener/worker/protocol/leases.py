@@ -102,6 +102,8 @@ class AttemptLeaseTracker:
                 attempt.assignment.timeout_start_s += min(now_s, until_s) - known_s
             attempt.assignment.lease_until_s = until_s
             self._wake_if_due_sooner(attempt)  # A recovered job may not have had a lease so far.
+            if attempt.assignment.on_lease_extended is not None:
+                attempt.assignment.on_lease_extended()
             if self._recoverable_executor is not None:
                 self._instance.spawn(self._notify_extended(self._recoverable_executor, attempt))
 
@@ -115,7 +117,7 @@ class AttemptLeaseTracker:
         """Stop each attempt whose lease is about to expire. Runs until cancelled.
 
         Attempts that would not be retried elsewhere (`on_lost` is `hold` or `fail`) keep running. Suspended jobs
-        stay in the heartbeats, until a scheduler extends their leases or revokes them.
+        and transfers stay in the heartbeats, until a scheduler extends their leases or revokes them.
         """
         while True:
             self._changed.clear()
@@ -142,6 +144,9 @@ class AttemptLeaseTracker:
 
     def _get_fence_time_s(self, attempt: ActiveAttempt) -> float | None:
         until_s = attempt.assignment.lease_until_s
-        if until_s is None or attempt.dispatch.on_lost != "retry" or attempt.assignment.is_suspendable:
+        if until_s is None or attempt.dispatch.on_lost != "retry":
             return None
+        if attempt.assignment.is_suspendable:
+            max_suspension_s = attempt.assignment.max_suspension_s
+            return None if max_suspension_s is None else until_s + max_suspension_s
         return max(until_s - get_lease_margin_s(attempt.dispatch.lease_s), attempt.fence_from_s)

@@ -37,8 +37,10 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     DirectoryManifest,
+    ResumePoint,
     SensorFileStatus,
     TransferContext,
+    TransferOwner,
     TransferredFile,
     TransferSourceFile,
 )
@@ -57,7 +59,13 @@ from warrener.files.transfers.directory_listing import (
     join_location,
     list_matching_files,
 )
-from warrener.files.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
+from warrener.files.transfers.receiver import (
+    CHUNK_BYTES,
+    build_transfer_error,
+    find_resume_point,
+    receive_file,
+    remove_partial_files,
+)
 from warrener.fs.project_roots import current_project
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
@@ -96,6 +104,14 @@ class LocalTransfer(DirectoryCapableTransfer):
 
     async def store_staged(self, source: TransferSourceFile, location: str) -> TransferredFile:
         return await receive_file(source, self.resolve(location, writing=True), staged=True)
+
+    async def find_resume_point(self, location: str, owner: TransferOwner) -> ResumePoint | None:
+        return await run_in_thread(find_resume_point, self.resolve(location, writing=True), owner)
+
+    def remove_partial_files(self, directory: str, owner: TransferOwner) -> None:
+        """Remove what a task has left unfinished in a directory, as far as possible. This blocks on disk I/O."""
+        with suppress(TaskFailedError):  # Nothing was written to a location that is not allowed.
+            remove_partial_files(self.resolve(directory + PLACEHOLDER_NAME, writing=True), owner)
 
     async def stat(self, location: str) -> SensorFileStatus | None:
         found = await run_in_thread(_stat, self.resolve(location))

@@ -1,30 +1,73 @@
 """Downloads over HTTP and HTTPS, with the address and redirect checks of `warrener.files.transfers.http`.
 
-The body is stored without decoding, so that sizes and checksums match the source. Retries are left to the scheduler.
+The body is stored without decoding, so that sizes and checksums match the source.
+
+A download can be resumed if its response has a strong validator and no content coding (RFC 9110, sections 8.8.1 and
+13.1.5). A validator applies to only one resource, so the file's version also covers the URL to which the redirects have
+led. That URL is hashed, because it may contain a secret, and its query is left out, because a signature changes with
+each request.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
+import re
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Iterable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Iterable
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass
 from datetime import timedelta
+from email.utils import parsedate_to_datetime
 from functools import partial
-from typing import Self, TypeVar
+from typing import Final, Self, TypeVar
 
 import httpx
 
 from warrener.config.http_clients import create_http_client
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
 from warrener.files.transfers.address_checks import Resolver, resolve_host
-from warrener.files.transfers.base import Transfer, TransferContext, TransferSourceFile
-from warrener.files.transfers.http import MAX_REDIRECTS, get_redirect_url, parse_url, redact_url, send_checked
+from warrener.files.transfers.base import (
+    MAX_CLOCK_SKEW_S,
+    CannotResumeError,
+    ResumePoint,
+    SourceChangedError,
+    Transfer,
+    TransferContext,
+    TransferInterruptedError,
+    TransferSourceFile,
+)
+from warrener.files.transfers.http import (
+    MAX_REDIRECTS,
+    get_redirect_url,
+    is_temporary_failure,
+    parse_url,
+    redact_url,
+    send_checked,
+)
 from warrener.ssh.connections import uses_own_credentials
 
 T = TypeVar("T")
 
-_CHUNK_BYTES = 1024 * 1024
+_CHUNK_BYTES: Final = 1024 * 1024
+_VALIDATOR_PATTERN: Final = re.compile(r"[!-~][ -~]{0,999}")
+_CONTENT_RANGE_PATTERN: Final = re.compile(r"bytes (\d{1,18})-\d{1,18}/(\d{1,18})")
+
+
+@dataclass(frozen=True, slots=True)
+class _FileResponse:
+    """An open response whose body is a file, or a part of it.
+
+    Attributes:
+        start: The offset in the file at which the body begins.
+        size_bytes: The size of the whole file, if the server has stated it.
+        version: The file's validator and the digest of its URL, or an empty string if it cannot be resumed.
+    """
+
+    response: httpx.Response
+    start: int
+    size_bytes: int | None
+    version: str
 
 
 class HttpTransfer(Transfer):
@@ -61,55 +104,134 @@ class HttpTransfer(Transfer):
     def from_context(cls, context: TransferContext) -> Self:
         return cls(context.settings.stage_hosts, is_trusted=uses_own_credentials(context.settings))
 
-    @asynccontextmanager
-    async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
-        url = parse_url(location)
-        try:
-            async with self._open_response(url) as response:
-                size_bytes = self._get_content_length(response, url)
-                yield TransferSourceFile(
-                    redact_url(url), partial(self._iter_chunks, response, url), size_bytes, seekable=False
-                )
-        except httpx.HTTPError as error:
-            raise self._build_error(error, url) from error
+    def open(self, location: str) -> AbstractAsyncContextManager[TransferSourceFile]:
+        return self.reopen(location, ResumePoint(0, ""))
 
     @asynccontextmanager
-    async def _open_response(self, url: httpx.URL) -> AsyncIterator[httpx.Response]:
-        """Follow any redirects, and yield the open response that contains the file."""
+    async def reopen(self, location: str, point: ResumePoint) -> AsyncIterator[TransferSourceFile]:
+        url = parse_url(location)
         timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
         async with create_http_client(ssl.create_default_context(), timeout) as client:
-            current_url = url
-            for _ in range(MAX_REDIRECTS + 1):
-                request = send_checked(
-                    client, "GET", current_url, self._allowed, self._resolve, is_trusted=self._is_trusted
+            # The last byte is requested again, because a range that starts at the end of a complete file is invalid.
+            first = await self._request(client, url, max(0, point.size_bytes - 1), point.version)
+            if (first.size_bytes or 0) > _CHUNK_BYTES and _was_just_written(first.response.headers):
+                first = await self._request_again_later(client, url, first)
+            async with aclosing(first.response):
+                if first.size_bytes is not None and first.size_bytes > self._limit_bytes:
+                    raise self._build_too_large_error(url, first.size_bytes)
+                yield TransferSourceFile(
+                    redact_url(url),
+                    partial(self._read, client, url, first),
+                    first.size_bytes,
+                    seekable=bool(first.version),
+                    version=first.version,
                 )
+
+    async def _request_again_later(
+        self, client: httpx.AsyncClient, url: httpx.URL, first: _FileResponse
+    ) -> _FileResponse:
+        """Replace the response for a file that was just written with one whose ETag can be trusted."""
+        await asyncio.sleep(1)
+        try:
+            second = await self._request(client, url, 0, "")
+        except TaskFailedError:  # A link may be valid for only one request.
+            return first
+        await first.response.aclose()
+        return second
+
+    async def _read(
+        self, client: httpx.AsyncClient, url: httpx.URL, first: _FileResponse, start: int
+    ) -> AsyncGenerator[bytes]:
+        """Yield the version of the file that the `first` response has described, from an offset."""
+        offset = start
+        file = first
+        while offset != first.size_bytes:
+            is_at_offset = file.start <= offset <= file.start + 1
+            if file.response.is_closed or not is_at_offset:
+                await file.response.aclose()
+                file = await self._request(client, url, offset, first.version)
+                if file.version != first.version or first.size_bytes not in (None, file.size_bytes):
+                    await file.response.aclose()
+                    raise SourceChangedError(redact_url(url))
+            requested_offset = offset
+            async with aclosing(file.response), aclosing(self._iter_body(file, url, offset)) as chunks:
+                async for chunk in chunks:
+                    offset += len(chunk)
+                    yield chunk
+            # A server may send less than the requested range. The caller reports a file that is still incomplete.
+            if file.response.status_code == httpx.codes.OK or offset in (requested_offset, file.size_bytes):
+                return
+
+    async def _request(self, client: httpx.AsyncClient, url: httpx.URL, start: int, version: str) -> _FileResponse:
+        """Request a version of a file from an offset. The response may instead have the whole file, in any version."""
+        validator = version.rpartition(" ")[0]
+        if start and _VALIDATOR_PATTERN.fullmatch(validator):
+            headers = {"Range": f"bytes={start}-", "If-Range": validator}
+            response, final_url = await self._follow_redirects(client, url, headers)
+            if response.status_code == httpx.codes.OK:
+                return _describe_whole_file(response, final_url)
+            part = _describe_part(response, final_url, validator)
+            if part is not None and part.version == version and part.start <= start:
+                return part
+            await response.aclose()
+        return _describe_whole_file(*await self._follow_redirects(client, url, {}))
+
+    async def _follow_redirects(
+        self, client: httpx.AsyncClient, url: httpx.URL, headers: dict[str, str]
+    ) -> tuple[httpx.Response, httpx.URL]:
+        """Return the open response at the end of any redirects, and its URL."""
+        statuses = {httpx.codes.OK}
+        if "Range" in headers:
+            statuses |= {httpx.codes.PARTIAL_CONTENT, httpx.codes.REQUESTED_RANGE_NOT_SATISFIABLE}
+        current_url = url
+        for _ in range(MAX_REDIRECTS + 1):
+            request = send_checked(
+                client, "GET", current_url, self._allowed, self._resolve, headers=headers, is_trusted=self._is_trusted
+            )
+            try:
                 response = await self._await_with_timeout(request, url)
-                try:
-                    if response.status_code == httpx.codes.OK:
-                        yield response
-                        return
-                    current_url = get_redirect_url(response, current_url, url)
-                finally:
-                    await response.aclose()
+            except httpx.HTTPError as error:
+                raise TransferInterruptedError(FailureCause.STAGE, self._describe_error(error, url)) from error
+            except TaskFailedError as error:
+                if error.cause is FailureCause.REJECTED:
+                    raise
+                raise TransferInterruptedError(error.cause, str(error)) from error  # For example, DNS is down.
+            if response.status_code in statuses:
+                return response, current_url
+            await response.aclose()
+            try:
+                current_url = get_redirect_url(response, current_url, url)
+            except TaskFailedError as error:
+                if is_temporary_failure(response):
+                    raise TransferInterruptedError(error.cause, str(error)) from None
+                raise
         raise TaskFailedError(
             FailureCause.STAGE, f"cannot stage {redact_url(url)}: more than {MAX_REDIRECTS} redirects"
         )
 
-    def _get_content_length(self, response: httpx.Response, url: httpx.URL) -> int | None:
-        text = response.headers.get("Content-Length", "")
-        size_bytes = int(text) if text.isdecimal() else None
-        if size_bytes is not None and size_bytes > self._limit_bytes:
-            raise self._build_too_large_error(url, size_bytes)
-        return size_bytes
-
-    async def _iter_chunks(self, response: httpx.Response, url: httpx.URL, _start: int) -> AsyncIterator[bytes]:
-        received_bytes = 0
-        chunks = response.aiter_raw(_CHUNK_BYTES)
-        while chunk := await self._await_with_timeout(anext(chunks, b""), url):
-            received_bytes += len(chunk)
-            if received_bytes > self._limit_bytes:
-                raise self._build_too_large_error(url, received_bytes)
-            yield chunk
+    async def _iter_body(self, file: _FileResponse, url: httpx.URL, start: int) -> AsyncGenerator[bytes]:
+        """Yield a response's body from an offset of the file. If the connection fails, first yield what has arrived."""
+        pieces = file.response.aiter_raw()
+        offset = file.start
+        has_more = True
+        while has_more:
+            chunk = bytearray()
+            failure = None
+            try:
+                has_more = await self._await_with_timeout(_fill_chunk(chunk, pieces), url)
+            except httpx.HTTPError as error:
+                failure = error
+            wanted = bytes(memoryview(chunk)[max(0, start - offset) :])
+            offset += len(chunk)
+            if offset > self._limit_bytes:
+                raise self._build_too_large_error(url, offset)
+            if wanted:
+                yield wanted
+            if failure is not None:
+                # A server that ignores ranges and always fails at the same byte must not be asked forever.
+                can_advance = offset > start or file.response.status_code == httpx.codes.PARTIAL_CONTENT
+                error_type = TransferInterruptedError if file.version and can_advance else CannotResumeError
+                raise error_type(FailureCause.STAGE, self._describe_error(failure, url)) from failure
 
     async def _await_with_timeout(self, awaitable: Awaitable[T], url: httpx.URL) -> T:
         """Wait for the response headers or a chunk of the body. Raises `TaskFailedError` if the server is too slow."""
@@ -129,10 +251,71 @@ class HttpTransfer(Transfer):
             f"cannot stage {redact_url(url)}: it has {size_bytes} bytes or more (maximum: {self._limit_bytes})",
         )
 
-    def _build_error(self, error: httpx.HTTPError, url: httpx.URL) -> TaskFailedError:
+    def _describe_error(self, error: httpx.HTTPError, url: httpx.URL) -> str:
         reason = explain_connection_error(describe_error(error))
         if isinstance(error, httpx.ConnectTimeout | httpx.ConnectError):
             reason = f"cannot connect to {url.host}: {reason}"
         elif isinstance(error, httpx.TimeoutException):
             reason = f"no data for {self._timeout_s:g} s"
-        return TaskFailedError(FailureCause.STAGE, f"cannot stage {redact_url(url)}: {reason}")
+        return f"cannot stage {redact_url(url)}: {reason}"
+
+
+async def _fill_chunk(chunk: bytearray, pieces: AsyncIterator[bytes]) -> bool:
+    """Append the next pieces of a body to a chunk until that is full. Return False if the body has ended."""
+    async for piece in pieces:
+        chunk += piece
+        if len(chunk) >= _CHUNK_BYTES:
+            return True
+    return False
+
+
+def _describe_whole_file(response: httpx.Response, url: httpx.URL) -> _FileResponse:
+    length = response.headers.get("Content-Length", "")
+    size_bytes = int(length) if length.isdecimal() else None
+    validator = _get_strong_validator(response.headers)
+    has_ranges = response.headers.get("Accept-Ranges", "").lower() != "none"
+    # If only the end of the connection ends the body, an interruption cannot be told from the end of the file.
+    has_known_end = size_bytes is not None or "Transfer-Encoding" in response.headers
+    if has_ranges and has_known_end and _VALIDATOR_PATTERN.fullmatch(validator) and not _is_encoded(response.headers):
+        return _FileResponse(response, 0, size_bytes, _build_version(validator, url))
+    return _FileResponse(response, 0, size_bytes, "")
+
+
+def _describe_part(response: httpx.Response, url: httpx.URL, validator: str) -> _FileResponse | None:
+    """Describe the response to a request with `If-Range`, or return None if it is not a usable part of a file."""
+    headers = response.headers
+    content_range = _CONTENT_RANGE_PATTERN.fullmatch(headers.get("Content-Range", ""))
+    if response.status_code != httpx.codes.PARTIAL_CONTENT or content_range is None or _is_encoded(headers):
+        return None
+    # Some servers ignore `If-Range`, so the response's own validator decides. It may omit a date, but not an ETag.
+    stated = headers.get("ETag") or headers.get("Last-Modified") or ("" if validator[0] == '"' else validator)
+    return _FileResponse(response, int(content_range[1]), int(content_range[2]), _build_version(stated, url))
+
+
+def _get_strong_validator(headers: httpx.Headers) -> str:
+    """Return the value for `If-Range` that identifies the exact bytes of a response, or else an empty string."""
+    if "ETag" in headers:  # This rules out the date, even if the ETag is weak.
+        return "" if headers["ETag"].startswith("W/") or _was_just_written(headers) else headers["ETag"]
+    with suppress(KeyError, TypeError, ValueError):
+        age = parsedate_to_datetime(headers["Date"]) - parsedate_to_datetime(headers["Last-Modified"])
+        if age.total_seconds() >= MAX_CLOCK_SKEW_S:  # A newer file could change again without getting another date.
+            return headers["Last-Modified"]
+    return ""
+
+
+def _was_just_written(headers: httpx.Headers) -> bool:
+    """Return whether a file with an ETag was written in the second of its response.
+
+    nginx builds its ETag from the size and the time in seconds, so another change in that second would keep it.
+    """
+    return "ETag" in headers and "Date" in headers and headers["Date"] == headers.get("Last-Modified")
+
+
+def _is_encoded(headers: httpx.Headers) -> bool:
+    """Return whether a body is compressed. A server may do that again for each request, with different results."""
+    return str(headers.get("Content-Encoding", "identity")).lower() != "identity"
+
+
+def _build_version(validator: str, url: httpx.URL) -> str:
+    resource = str(url.copy_with(query=None, fragment=None))
+    return f"{validator} {hashlib.sha256(resource.encode()).hexdigest()}"

@@ -10,16 +10,23 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, describe_error
-from warrener.files.transfers.base import RETRY_DELAYS_S, TransferredFile, TransferSourceFile
-from warrener.files.transfers.receiver import CHUNK_BYTES, MIN_RESUMABLE_BYTES, verify_transfer
+from warrener.files.transfers.base import (
+    MAX_CLOCK_SKEW_S,
+    RETRY_DELAYS_S,
+    SourceChangedError,
+    TransferInterruptedError,
+    TransferredFile,
+    TransferSourceFile,
+)
+from warrener.files.transfers.receiver import CHUNK_BYTES, verify_transfer
 from warrener.files.transfers.ssh import SshHostToHostCopier, SshLocation
 from warrener.fs.threads import run_in_thread
 from warrener.ssh.client import SshHost
@@ -34,6 +41,7 @@ log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 _CHUNK_TIMEOUT_S = 600.0
+_MTIME_RESOLUTION_S = 1.0
 
 
 def get_disconnect_errors() -> tuple[type[Exception], ...]:
@@ -43,49 +51,107 @@ def get_disconnect_errors() -> tuple[type[Exception], ...]:
     return ConnectionError, asyncssh.SFTPConnectionLost, asyncssh.SFTPNoConnection
 
 
-class ResumableSftpFile:
-    """A file on an SSH host that is reopened automatically after a lost connection.
+class SftpSource:
+    """Reads the version of a remote file that has a given size and modification time.
+
+    SFTP states times in whole seconds, so a file that was written just now can change again without getting another
+    time. Such a file is read only after a second has passed. If it fits into one chunk, it is read at once instead, and
+    gets no `version`.
 
     Args:
         hosts: The connection pool.
         host: The host that has the file.
         path: The path on that host.
-        attributes: For reading, the file's known size and modification time. Reading fails if a reopened file differs.
-            Without them, the file is opened for writing.
-        resume: Whether to continue writing an existing file instead of truncating it.
+        attributes: What the host has just reported about the file.
+        name: The name to show in messages.
     """
 
     def __init__(
-        self,
-        hosts: SshConnectionPool,
-        host: SshHost,
-        path: str,
-        attributes: asyncssh.SFTPAttrs | None = None,
-        *,
-        resume: bool = False,
+        self, hosts: SshConnectionPool, host: SshHost, path: str, attributes: asyncssh.SFTPAttrs, name: str
     ) -> None:
-        self._hosts, self._host, self._path, self._attributes = hosts, host, path, attributes
+        self._hosts = hosts
+        self._host = host
+        self._path = path
+        self._attributes = attributes
+        self._name = name
+        self._readable_at_s = 0.0
+        self.version = ""
+        if attributes.size is None or attributes.mtime is None:
+            return
+        is_recent = time.time() - attributes.mtime < MAX_CLOCK_SKEW_S
+        if not is_recent or attributes.size > CHUNK_BYTES:
+            self.version = f"{attributes.size} {attributes.mtime}"
+            self._readable_at_s = time.monotonic() + _MTIME_RESOLUTION_S if is_recent else 0.0
+
+    async def read(self, start: int) -> AsyncGenerator[bytes]:
+        """Yield the content from an offset.
+
+        Raises:
+            SourceChangedError: If the file has changed.
+            TransferInterruptedError: If the connection is lost.
+        """
+        await asyncio.sleep(self._readable_at_s - time.monotonic())
+        offset = start
+        end = self._attributes.size
+        interruptions: tuple[type[Exception], ...] = (*get_disconnect_errors(), UnavailableError, TimeoutError)
+        try:
+            session = await self._hosts.get_sftp(self._host)
+            file = await session.open(self._path, "rb", encoding=None)
+            try:
+                while offset != end:
+                    async with asyncio.timeout(_CHUNK_TIMEOUT_S):
+                        chunk = await _read_chunk(offset, end, file)
+                    now = await session.stat(self._path)  # Only afterwards does this prove what the chunk contains.
+                    if (now.size, now.mtime) != (self._attributes.size, self._attributes.mtime):
+                        raise SourceChangedError(self._name)
+                    if not chunk:
+                        return
+                    offset += len(chunk)
+                    yield chunk
+            finally:
+                with suppress(UnavailableError):
+                    await _close_file(file)
+        except LoginRequiredError:
+            raise
+        except interruptions as error:
+            raise TransferInterruptedError(
+                FailureCause.STAGE, f"cannot stage {self._name}: the connection was lost: {describe_error(error)}"
+            ) from error
+
+
+async def _close_file(file: Any) -> None:
+    import asyncssh
+
+    try:
+        async with asyncio.timeout(_CHUNK_TIMEOUT_S):
+            await file.close()
+    except (ConnectionError, asyncssh.Error, TimeoutError) as error:
+        raise UnavailableError("the connection was lost while the file was being closed") from error
+
+
+class ResumableSftpFile:
+    """A file on an SSH host that is being written, and is reopened automatically after a lost connection.
+
+    Args:
+        hosts: The connection pool.
+        host: The host that has the file.
+        path: The path on that host.
+        resume: Whether to continue writing an existing file instead of truncating it.
+    """
+
+    def __init__(self, hosts: SshConnectionPool, host: SshHost, path: str, *, resume: bool = False) -> None:
+        self._hosts = hosts
+        self._host = host
+        self._path = path
         self._file: Any = None
         self._exists = resume
 
     async def close(self) -> None:
         """Close the file, if it is still open."""
-        import asyncssh
-
-        file, self._file = self._file, None
+        file = self._file
+        self._file = None
         if file is not None:
-            try:
-                async with asyncio.timeout(_CHUNK_TIMEOUT_S):
-                    await file.close()
-            except (ConnectionError, asyncssh.Error, TimeoutError) as error:
-                raise UnavailableError("the connection was lost while the file was being closed") from error
-
-    async def iter_chunks(self, at: int) -> AsyncIterator[bytes]:
-        """Yield the file's content from the offset `at`. If its size is known from its attributes, stop there."""
-        end = None if self._attributes is None else self._attributes.size
-        while (end is None or at < end) and (chunk := await self._run_with_reconnect(partial(_read_chunk, at, end))):
-            at += len(chunk)
-            yield chunk
+            await _close_file(file)
 
     async def write(self, at: int, chunk: bytes) -> None:
         """Write a chunk at the offset `at`."""
@@ -117,13 +183,6 @@ class ResumableSftpFile:
 
     async def _open(self) -> Any:
         session = await self._hosts.get_sftp(self._host)
-        if self._attributes is not None:
-            now = await session.stat(self._path)
-            if (now.size, now.mtime) != (self._attributes.size, self._attributes.mtime):
-                raise TaskFailedError(
-                    FailureCause.STAGE, f"{self._path} on {self._host[0]} has changed while it was read"
-                )
-            return await session.open(self._path, "rb", encoding=None)
         file = await session.open(self._path, "r+b" if self._exists else "wb", encoding=None)
         self._exists = True  # Set this only now, because the connection may drop while the file is being created.
         return file
@@ -201,6 +260,8 @@ def _parse_checksums(output: bytes, names: set[bytes]) -> dict[str, str]:
     return found
 
 
+MIN_RESUMABLE_BYTES: Final = 4 * CHUNK_BYTES
+"""The size from which the partial file of an upload is kept for the next attempt."""
 _REMOTE_COPY_CHUNK_BYTES: Final = 64 * 1024 * 1024
 """The size of one server-side copy request. The server handles no other request of ours during it."""
 _RESUME_OVERLAP_BYTES: Final = 8 * 1024 * 1024

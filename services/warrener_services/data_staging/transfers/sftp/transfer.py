@@ -13,7 +13,7 @@ import posixpath
 import secrets
 import stat
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
@@ -52,6 +52,7 @@ from warrener.files.transfers.ssh import (
 from warrener.ssh.connections import SshConnectionPool
 from warrener_services.data_staging.transfers.sftp.files import (
     ResumableSftpFile,
+    SftpSource,
     SftpUpload,
     get_disconnect_errors,
     get_remote_checksums,
@@ -97,19 +98,23 @@ class SftpTransfer(DirectoryCapableTransfer):
             if stat.S_IFMT(mode) not in (0, stat.S_IFREG):
                 problem = f"a directory; write {location}/ to stage all of it" if stat.S_ISDIR(mode) else "not a file"
                 raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is {problem}")
-            file = ResumableSftpFile(self._hosts, remote.ssh_host, path, attributes)
-            try:
+            file = SftpSource(self._hosts, remote.ssh_host, path, attributes, location)
+            async with AsyncExitStack() as stack:
+
+                def read(start: int) -> AsyncIterator[bytes]:
+                    chunks = file.read(start)
+                    stack.push_async_callback(chunks.aclose)  # This closes the remote file if the caller stops early.
+                    return chunks
+
                 yield TransferSourceFile(
                     location,
-                    file.iter_chunks,
+                    read,
                     attributes.size,
                     mode=mode & 0o777 | 0o600,
                     mtime_s=attributes.mtime,
                     remote_location=(remote.ssh_host, path),
+                    version=file.version,
                 )
-            finally:
-                with suppress(UnavailableError):
-                    await file.close()
 
     async def store(self, source: TransferSourceFile, location: str) -> TransferredFile:
         remote, root = resolve_location(self._roots, location, writing=True)
@@ -122,6 +127,8 @@ class SftpTransfer(DirectoryCapableTransfer):
                 location
             )
             await self._verify_checksums(remote, {part: uploaded.sha256}, location)
+            if source.owner is not None:
+                await source.owner.wait_for_lease()
             await (await self._hosts.get_sftp(remote.ssh_host)).posix_rename(part, remote.path)
             return uploaded
 
@@ -266,7 +273,7 @@ def _build_partial_name(source: TransferSourceFile, path: str) -> str:
 
     A large file always gets the same name, so that an interrupted upload can be found and resumed.
     """
-    identity = (source.name, path, source.size_bytes, source.mtime_s, source.sha256)
+    identity = (source.name, path, source.size_bytes, source.mtime_s, source.sha256, source.version)
     seed = repr(identity) if is_resumable(source) else secrets.token_hex(8)
     return f".{hashlib.sha256(seed.encode()).hexdigest()[:16]}.part"
 
