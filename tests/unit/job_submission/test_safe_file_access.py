@@ -69,7 +69,7 @@ ALLOWED = {
     "pip.py": {"_read_uv_launcher"},
     # These run as separate build commands, which are killed when their task is stopped.
     "conda_installer.py": {"fetch", "main"},
-    "image_digest.py": {"_find_login"},
+    "image_digest.py": {"_find_login", "_send"},  # `_send` opens a URL.
 }
 PACKAGES = (
     warrener.targets.environments,
