@@ -4114,7 +4114,10 @@ components:
         command.
 
 
-        The message is only a hint, because schedulers also poll the database.'
+        Any such message, even one without shards, also makes all schedulers look for changes to their configuration. It
+        is
+
+        only a hint, because schedulers also poll the database.'
       properties:
         to:
           default: ''

@@ -170,7 +170,7 @@ class Cluster(SchedulerHarness):
         self, tx: Transaction, deliveries: list[BrokerDelivery], sent: list[str]
     ) -> tuple[PostCommitActions, ChangeSet]:
         effects, changes = super()._tick(tx, deliveries, sent)
-        self._event_processor_has_work |= effects.has_inbox_items
+        self._event_processor_has_work |= effects.wakes_event_processor
         self._transitions += [
             f"{change.row.name}: {change.old_state} to {change.row.state}"
             for change in changes.tasks.updated

@@ -22,7 +22,7 @@ from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.base import MessageBody
-from warrener.messages.control import SchedulerDemand
+from warrener.messages.control import SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome, ReportBatch
@@ -73,11 +73,17 @@ class PeerScheduler(SchedulerHarness):
             inherit_allocations(tx, self.name, tx.shards.acquire(new, self.name) if new else ())
             return {row.shard: row.epoch for row in tx.shards.list_all() if row.leader == self.name}
 
-        self.epochs = self.transact(take)
-        self.transact(lambda tx: self.engine.load(tx, self.epochs, self.now))
+        self.epochs = self.transact_quietly(take)
+        self.transact_quietly(lambda tx: self.engine.load(tx, self.epochs, self.now))
+
+    def announce_write(self) -> None:
+        for scheduler in self.cluster.schedulers:
+            SchedulerHarness.announce_write(scheduler)
 
     def _publish(self, message: Message) -> None:
         super()._publish(message)
+        if message.kind == SchedulerWakeupMessage.KIND:
+            self.announce_write()
         self.cluster.queued += [(message.routing_key, dispatch) for dispatch in self.dispatches]
         self.dispatches.clear()
         for hint in self.hints:

@@ -68,6 +68,7 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
 from warrener_services.scheduler.handlers import chunked_writes, run_commands
 from warrener_services.scheduler.loop.limit_allocator import draw_tokens, rebalance_allocations
+from warrener_services.scheduler.state.polling import BUSY_PERIOD, POLL_INTERVAL
 from warrener_services.scheduler.tick.activity import TickActivity
 
 T = TypeVar("T")
@@ -294,8 +295,8 @@ class SchedulerHarness:
         def take(tx: Transaction) -> Mapping[int, int]:
             return tx.shards.acquire([row for row in tx.shards.list_all() if row.shard in only], "rig")
 
-        self.epochs = self.transact(take)
-        unsent = self.transact(lambda tx: self.engine.load(tx, self.epochs, self.now))
+        self.epochs = self.transact_quietly(take)
+        unsent = self.transact_quietly(lambda tx: self.engine.load(tx, self.epochs, self.now))
         self._sent = [message.message_id for message in unsent]
         for message in unsent:
             self._publish(message)
@@ -317,7 +318,18 @@ class SchedulerHarness:
             self.engine.record_lost_queue(get_report_queue(shard).name, self.now)
 
     def transact(self, work: Callable[[Transaction], T]) -> T:
+        """Run a transaction as the gateway does, which then tells the schedulers to look for changes."""
+        self.announce_write()
+        return self.transact_quietly(work)
+
+    def transact_quietly(self, work: Callable[[Transaction], T]) -> T:
         return run_sync(self.store.transact(work))
+
+    def announce_write(self) -> None:
+        """Have the effect of a wakeup message without shards, but do not run a tick."""
+        state = self.engine.state
+        state.busy_until = self.now + BUSY_PERIOD
+        state.schedule_poll(self.now + POLL_INTERVAL)
 
     def deliver(self, *bodies: MessageBody | BrokerDelivery) -> PostCommitActions:
         """Run a tick with these messages."""
@@ -341,7 +353,7 @@ class SchedulerHarness:
             self.rebalance_limits()
         limits = self.engine.state.limits
         if limits.get_wanted_tokens(self.now) and limits.add_tokens(
-            self.transact(lambda tx: draw_tokens(tx, limits, self.now))
+            self.transact_quietly(lambda tx: draw_tokens(tx, limits, self.now))
         ):
             self.deliver()
         return effects
@@ -358,7 +370,7 @@ class SchedulerHarness:
         """Request larger allocations of the limits that tasks wait for, as the scheduler loop does between ticks."""
         limits, name = self.engine.state.limits, self.engine.state.peers.name
         demand = limits.build_requests()
-        found = self.transact(lambda tx: rebalance_allocations(tx, name, self.epochs, demand))
+        found = self.transact_quietly(lambda tx: rebalance_allocations(tx, name, self.epochs, demand))
         if limits.set_caps({one: cap for one, (cap, _) in found.items()}):
             self.deliver()
 
@@ -372,7 +384,7 @@ class SchedulerHarness:
     def expand_run(self, run: RunId) -> None:
         """Plan a large run, as the scheduler loop does outside of the ticks."""
         expansion = self.engine.state.runs.expansions[run]
-        expansion.chunks.extend(self.transact(self.engine.build_planning_job(run, expansion, self.now).plan))
+        expansion.chunks.extend(self.transact_quietly(self.engine.build_planning_job(run, expansion, self.now).plan))
         self.engine.state.schedule_poll(self.now)
 
     def advance(self, **duration: float) -> None:
@@ -503,13 +515,13 @@ class SchedulerHarness:
     # ── Inspecting the store ─────────────────────────────────────────────────────────────────────────────────
 
     def get_task(self, run: RunId, n: int = 0) -> TaskRow:
-        return self.transact(lambda tx: tx.tasks.load([TaskRef(run, n)]))[TaskRef(run, n)]
+        return self.transact_quietly(lambda tx: tx.tasks.load([TaskRef(run, n)]))[TaskRef(run, n)]
 
     def get_states(self, run: RunId) -> dict[str, TaskState]:
-        return {row.name: row.state for row in self.transact(lambda tx: tx.tasks.list_by_run(run))}
+        return {row.name: row.state for row in self.transact_quietly(lambda tx: tx.tasks.list_by_run(run))}
 
     def get_run(self, run: RunId) -> RunRow:
-        return self.transact(lambda tx: tx.runs.load([run]))[run]
+        return self.transact_quietly(lambda tx: tx.runs.load([run]))[run]
 
     def list_published_states(self, run: RunId) -> list[str]:
         """Return the states that the published events reported for a run."""
@@ -518,15 +530,15 @@ class SchedulerHarness:
     def list_stale_reasons(self, run: RunId, n: int = 0) -> list[str]:
         return [
             stale_report.reason
-            for stale_report in self.transact(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(run, n)))
+            for stale_report in self.transact_quietly(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(run, n)))
         ]
 
     def list_runs(self) -> list[RunId]:
-        return self.transact(_list_run_ids)
+        return self.transact_quietly(_list_run_ids)
 
     def check_invariants(self) -> None:
         """Check that the scheduler state matches the store, and that each run is consistent with its tasks."""
-        self.transact(self._check)
+        self.transact_quietly(self._check)
 
     def _check(self, tx: Transaction) -> None:
         state = self.engine.state

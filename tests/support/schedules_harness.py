@@ -33,6 +33,7 @@ class SchedulesHarness(SchedulerHarness):
 
     @property
     def gateway(self) -> GatewayContext:
+        self.announce_write()
         clock = SimpleNamespace(now=lambda: self.now)
         return GatewayContext(
             self.store,

@@ -26,7 +26,8 @@ _MAX_TAG_BYTES = 512
 class SchedulerWakeupMessage(MessageBody):
     """Notifies the schedulers that lead these shards that the database has new work, such as a run or a run command.
 
-    The message is only a hint, because schedulers also poll the database.
+    Any such message, even one without shards, also makes all schedulers look for changes to their configuration. It is
+    only a hint, because schedulers also poll the database.
     """
 
     MAX_BYTES = 64 * 1024

@@ -121,7 +121,7 @@ log = structlog.get_logger(__name__)
 
 
 PROPAGATION_DELAY_S = 1.2
-"""The time for an administrator's change to reach the schedulers, which poll for changes once per second."""
+"""The time for an administrator's change to reach the schedulers, which poll every second after a write."""
 _WAKE_TIMEOUT_S = 5.0
 _WAKE_INTERVAL_S = 0.005
 """The minimum time between wakeups. A scheduler starts many runs in one tick almost as cheaply as one."""
@@ -306,9 +306,11 @@ class GatewayContext:
         return await self.store.read(_limit_to_visible_projects(work))
 
     async def write(self, work: Callable[[Transaction], T]) -> T:
-        """Run `work` in a transaction that is limited like that of `read`."""
+        """Run `work` in a transaction that is limited like that of `read`, and announce it to the schedulers."""
         self.get_shard_count()
-        return await self.store.transact(_limit_to_visible_projects(work))
+        result = await self.store.transact(_limit_to_visible_projects(work))
+        self.wake(set(), is_urgent=False)
+        return result
 
     async def write_journal(self, work: Callable[[EventJournal], T]) -> T:
         """Run `work` with the event journal locked, then wake the event processor.

@@ -43,7 +43,10 @@ log = structlog.get_logger(__name__)
 
 _MAX_HEADER_BYTES = 64 * 1024
 _PREFETCH = 500
-_REFRESH_INTERVAL_S = 2.0
+_REFRESH_INTERVAL_S = 10.0
+"""How long it can take until a gateway finds the event sources and subscriptions that another one has created."""
+_LOCAL_REFRESH_INTERVAL_S = 60.0
+"""A local server has only one gateway, so this only repeats a read that has failed."""
 
 
 async def serve(
@@ -167,8 +170,9 @@ async def _supervise_event_streams(gateway: GatewayContext) -> None:
     """Run a background task for each event source and each push subscription in the database, until cancelled."""
     running: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
+        await gateway.is_open.wait()
+        refresh_s = _REFRESH_INTERVAL_S if gateway.local_server is None else _LOCAL_REFRESH_INTERVAL_S
         while True:
-            await wait_for_event(gateway.streams.changed, _REFRESH_INTERVAL_S)
             gateway.streams.changed.clear()
             with suppress(UnavailableError):
                 desired = await gateway.read(partial(_list_stream_tasks, gateway))
@@ -176,6 +180,7 @@ async def _supervise_event_streams(gateway: GatewayContext) -> None:
                     running.pop(name).cancel()
                 for name in sorted(desired.keys() - running.keys()):
                     running[name] = tasks.create_task(run_with_restarts(name, desired[name]))
+            await wait_for_event(gateway.streams.changed, refresh_s)
 
 
 def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:

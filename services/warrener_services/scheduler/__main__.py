@@ -94,6 +94,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             placement_strategy=placement_strategy,
             is_run_sampled=spans.is_sampled if spans else None,
             default_target=settings.default_target,
+            is_only_scheduler=settings.has_memory_broker,
         )
         archive = ArchiveWriter(settings.archive_dir, name)
         service = SchedulerService(

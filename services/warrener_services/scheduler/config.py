@@ -49,6 +49,8 @@ class SchedulerConfig:
     """Returns whether a run's trace is exported. It is `None` if tracing is off."""
     default_target: str | None = None
     """The target of the runs that schedules, triggers and messages create."""
+    is_only_scheduler: bool = False
+    """Whether the broker is in this process, so that no other scheduler can be waiting to take over the shards."""
 
     def copy_for_subprocess(self) -> SchedulerConfig:
         """Return a picklable copy for the planning subprocess, without the keys, because that process signs nothing."""

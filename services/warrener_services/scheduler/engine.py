@@ -71,6 +71,7 @@ from warrener_services.scheduler.handlers.database_polling import (
     poll_database,
     refill_windows,
     retry_quarantined_rows,
+    schedule_next_poll,
     take_poll_request,
 )
 from warrener_services.scheduler.handlers.event_processor_bridge import handle_wakeups, notify_event_processor
@@ -124,7 +125,7 @@ class PostCommitActions:
     needs_rebalance: bool = False
     """Whether tasks are waiting for a limit of which other schedulers may hold a part."""
     crash_points: Sequence[str] = ()  # Crash points to trigger after the commit.
-    has_inbox_items: bool = False
+    wakes_event_processor: bool = False
     """Whether the event processor should be woken immediately."""
     activity: TickActivity | None = None
     """What to count in the metrics and to export as spans."""
@@ -247,10 +248,12 @@ def _prepare(tick: Tick, *, poll: bool) -> None:
     state.limits.needs_rebalance = False
     for alert in state.quarantine.take_alerts():
         tick.alert(alert)
-    state.events.refresh(tick.tx, state.attempts, tick.now)
+    is_polling = poll and take_poll_request(tick)
+    if not tick.is_idle or state.events.read_at is None:
+        state.events.refresh(tick.tx, state.attempts, tick.now)
     if state.events.subscriptions:
         tick.outbox.subscription_events = []
-    if poll and take_poll_request(tick):
+    if is_polling:
         age_priorities(tick)
         retry_quarantined_rows(tick)
     refill_windows(tick)
@@ -279,7 +282,7 @@ def _propagate(tick: Tick, *, poll: bool) -> None:
     tick.cpu.next_phase()
     _propagate_results(tick)
     tick.cpu.next_phase()
-    if poll and run_due_schedules(tick):
+    if poll and not tick.is_idle and run_due_schedules(tick):
         _propagate_results(tick)
     admit_next(tick)
     send_input_queries(tick)
@@ -303,6 +306,7 @@ def _commit(tick: Tick, sent: Sequence[str], postponed: list[BrokerDelivery]) ->
     has_inbox_items = notify_event_processor(tick)
     tick.state.schedule_poll(tick.cpu.retry_at)
     changes = tick.finalize(sent)
+    has_become_busy = schedule_next_poll(tick)
     if changes.commands.new:
         tick.runs.crash_points.append("scheduler.command-forwarded")
     effects = PostCommitActions(
@@ -312,7 +316,7 @@ def _commit(tick: Tick, sent: Sequence[str], postponed: list[BrokerDelivery]) ->
         postponed=postponed,
         needs_rebalance=tick.state.limits.needs_rebalance,
         crash_points=tick.runs.crash_points,
-        has_inbox_items=has_inbox_items,
+        wakes_event_processor=has_inbox_items or has_become_busy,
         activity=tick.activity,
     )
     return effects, changes
@@ -357,16 +361,22 @@ def _handle_message(tick: Tick, body: MessageBody) -> None:
     match body:
         case CancelRunsMessage():
             run_commands.handle_cancel_runs(tick, body)
-        case SchedulerWakeupMessage() if not tick.state.epochs.keys().isdisjoint(body.shards):
-            tick.should_poll = True  # The sender has already committed its changes.
-            if not body.event_processor:
-                tick.state.schedules.request_poll(tick.now)  # It may have added a backfill or a delayed run.
-            if body.event_processor:
-                tick.state.events.has_wakeups = tick.state.events.is_signalled = True
         case SchedulerWakeupMessage():
-            pass  # The wakeup is for another scheduler's shards.
+            _handle_wakeup_message(tick, body)
         case _:
             _MESSAGE_HANDLERS[type(body)](tick, body)
+
+
+def _handle_wakeup_message(tick: Tick, message: SchedulerWakeupMessage) -> None:
+    tick.was_woken = True
+    if tick.state.epochs.keys().isdisjoint(message.shards):
+        return
+    tick.should_poll = True  # The sender has already committed its changes.
+    if message.event_processor:
+        tick.state.events.has_wakeups = True
+        tick.state.events.is_signalled = True
+    else:
+        tick.state.schedules.request_poll(tick.now)  # It may have added a backfill or a delayed run.
 
 
 def _propagate_results(tick: Tick) -> None:

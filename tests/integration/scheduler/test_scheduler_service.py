@@ -524,9 +524,8 @@ async def test_second_scheduler_gets_its_share_and_takes_over_when_first_stops(t
 async def test_run_accepted_for_other_scheduler_is_dispatched_immediately(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        database_polling, "POLL_INTERVAL", timedelta(seconds=20)
-    )  # Too long for polling to find the run.
+    for name in ("POLL_INTERVAL", "IDLE_POLL_INTERVAL"):
+        monkeypatch.setattr(database_polling, name, timedelta(seconds=20))  # Too long for polling to find the run.
     async with testbed.scheduler("one"), testbed.scheduler("two"):
         await wait_for_leaders(testbed, {"one", "two"})
         for n in range(6):

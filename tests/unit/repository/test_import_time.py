@@ -44,7 +44,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
     ("service", "max_own_modules"),
     [
         ("gateway", 354),
-        ("scheduler", 415),
+        ("scheduler", 416),
         ("gossip", 290),
         ("job_submission", 235),
         ("env_setup", 170),

@@ -1,4 +1,4 @@
-"""Checks that run once a second: reloading the policy and limits, syncing fair-share usage, and raising alerts.
+"""Checks that run with the polls: reloading the policy and limits, syncing fair-share usage, and raising alerts.
 
 They also retry blocked ready queues, and detect tasks whose requirements no worker meets.
 """

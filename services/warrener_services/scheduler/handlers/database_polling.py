@@ -1,7 +1,7 @@
 """Polls the database for new runs, run commands and due tasks, and refills the ready queues.
 
-No healthy run waits for the periodic poll, which exists for lost wakeups, expired leases and periodic checks. Two rules
-ensure that:
+No healthy run waits for the periodic poll, which exists for lost wakeups and periodic checks (`state/polling.py`). Two
+rules ensure that:
 
 * A poll cannot see the changes of its own tick, so it satisfies only the requests of earlier ticks.
 * The state remembers only the earliest request, so each poll reads the time of the next timer from the database.
@@ -10,7 +10,7 @@ ensure that:
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TypeVar
 
 from warrener.core.ids import RunId
@@ -18,6 +18,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener_services.scheduler.dispatch.periodic_checks import run_periodic_checks
 from warrener_services.scheduler.handlers import run_commands
 from warrener_services.scheduler.handlers.host_restrictions import poll_host_restrictions
@@ -26,12 +27,11 @@ from warrener_services.scheduler.handlers.timers import handle_due_task, recall_
 from warrener_services.scheduler.handlers.worker_failures import detect_silent_workers
 from warrener_services.scheduler.lifecycle.admission import recheck_waiting
 from warrener_services.scheduler.lifecycle.site_pinning import poll_lost_sites
+from warrener_services.scheduler.state.polling import BUSY_PERIOD, IDLE_POLL_INTERVAL, POLL_INTERVAL
 from warrener_services.scheduler.tick.tick import Tick
 
 T = TypeVar("T")
 
-POLL_INTERVAL = timedelta(seconds=1)
-"""How often the scheduler polls the database when nothing wakes it earlier."""
 _TIMER_RESOLUTION = timedelta(milliseconds=50)
 """Timers that follow each other more closely share a poll."""
 MAX_AGED_PER_POLL = 2_000
@@ -55,8 +55,54 @@ def take_poll_request(tick: Tick) -> bool:
     """Make this tick poll if a poll is due, and return whether it is. Call this before the tick requests any poll."""
     state = tick.state
     if state.epochs and state.next_poll_at is not None and tick.now >= state.next_poll_at:
-        tick.should_poll, state.next_poll_at = True, tick.now + POLL_INTERVAL
+        tick.should_poll = True
+        state.next_poll_at = tick.now + IDLE_POLL_INTERVAL
     return tick.should_poll
+
+
+def schedule_next_poll(tick: Tick) -> bool:
+    """Set the time of the next periodic poll at the end of a tick, and return whether the scheduler became busy."""
+    state = tick.state
+    was_busy = state.is_busy(tick.now)
+    if _needs_follow_up(tick):
+        state.busy_until = tick.now + BUSY_PERIOD
+    if state.is_busy(tick.now) or state.peers.is_competing:
+        state.schedule_poll(tick.now + POLL_INTERVAL)
+    elif tick.should_poll:
+        upcoming = [deadline for deadline in _iter_deadlines(tick) if deadline is not None and deadline > tick.now]
+        if upcoming:
+            state.schedule_poll(max(min(upcoming), tick.now + _TIMER_RESOLUTION))
+    return state.is_busy(tick.now) and not was_busy
+
+
+def _needs_follow_up(tick: Tick) -> bool:
+    """Return whether a tick has done more than to record that the workers and their attempts are alive."""
+    reconnected_at = tick.state.peers.reconnected_at
+    if reconnected_at is not None and tick.now - reconnected_at < IDLE_POLL_INTERVAL:
+        return True  # Wakeups were lost during the outage.
+    if tick.was_woken or tick.state.fleet.pending_claims or tick.changes.events.inbox_items:
+        return True
+    if tick.tasks.new or tick.runs.new or tick.runs.changed:
+        return True
+    return any(change.row.state is not change.old_state for change in tick.tasks.changed.values())
+
+
+def _iter_deadlines(tick: Tick) -> Iterator[datetime | None]:
+    """Yield the times at which something changes although no message arrives. Some may be in the past."""
+    state = tick.state
+    for row in state.attempts.in_flight.values():
+        lease = state.attempts.leases.get(row.ref)
+        is_extended = lease is not None and row.due_at is not None and lease > row.due_at
+        yield lease if is_extended else row.due_at
+    for suspension in state.fleet.restrictions.suspensions.list_all():
+        yield suspension.begins_at
+        yield suspension.ends_at
+    for circuit in state.events.circuits.values():
+        yield circuit.next_try_at
+    for worker in state.fleet:
+        yield worker.last_heartbeat_at + HEARTBEAT_OVERDUE_AFTER
+    if any(state.fleet.get(name) is None for name in state.attempts.used_slots):
+        yield tick.now + POLL_INTERVAL  # A worker with attempts has been silent since this scheduler started.
 
 
 def poll_database(tick: Tick) -> None:
@@ -96,7 +142,7 @@ def poll_database(tick: Tick) -> None:
     due_limit = _DUE_BATCH_SIZE + len(state.quarantine)
     due = tick.tx.tasks.list_due(state.epochs, tick.now, due_limit)
     _handle_due(tick, due, due_limit)
-    if (timer := tick.tx.tasks.find_next_timer(state.epochs, tick.now, tick.now + POLL_INTERVAL)) is not None:
+    if (timer := tick.tx.tasks.find_next_timer(state.epochs, tick.now, tick.now + IDLE_POLL_INTERVAL)) is not None:
         state.schedule_poll(max(timer, tick.now + _TIMER_RESOLUTION))
     recall_overbooked(tick)
     poll_lost_sites(tick)

@@ -29,16 +29,16 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.events.conditions.base import SensorRequest
 from warrener_services.scheduler.events.processor import EventProcessor
+from warrener_services.scheduler.state.polling import IDLE_POLL_INTERVAL, POLL_INTERVAL
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 
-_STEP_INTERVAL_S = 1.0
 _MIN_PAUSE_S = 0.002
 _MAX_REQUESTS, _MAX_REQUESTS_PER_TARGET = 64, 4
 """The maximum number of concurrent sensor requests per worker pool and per target, so a hung one blocks no others."""
 
 
 class EventProcessorLoop:
-    """Runs a step of the event processor when `signal` is set, when work is due, and at least once a second."""
+    """Runs a step of the event processor when `signal` is set, when work is due, and as often as ticks poll."""
 
     def __init__(
         self, engine: SchedulerEngine, store: Store, broker: Broker, clock: Clock, config: SchedulerConfig
@@ -74,12 +74,16 @@ class EventProcessorLoop:
         if self._processor.shards_to_wake:
             self._has_wakeups.set()
         self._send_sensor_checks(tasks)
-        return (
-            _STEP_INTERVAL_S if due_at is None else min(_STEP_INTERVAL_S, (due_at - self._clock.now()).total_seconds())
-        )
+        state = self._engine.state
+        now = self._clock.now()
+        # Ticks do not announce the inbox items that are not urgent, and those of other schedulers cannot be seen here.
+        pause = POLL_INTERVAL if state.is_busy(now) or state.peers.others else IDLE_POLL_INTERVAL
+        if due_at is not None:
+            pause = min(pause, due_at - now)
+        return pause.total_seconds()
 
     async def _publish_wakeups(self) -> None:
-        """Notify the leaders of shards that have wakeups, in a single message. They also poll once a second."""
+        """Notify the leaders of shards that have wakeups, in a single message. They also poll for them."""
         while True:
             await self._has_wakeups.wait()
             self._has_wakeups.clear()

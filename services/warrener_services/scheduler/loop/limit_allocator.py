@@ -38,6 +38,7 @@ from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage
 from warrener.scheduling.limits import SchedulerLimitShare, compute_limit_share, find_limit_entry, get_limit_maximum
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, SchedulerLimitShares, get_shard_leaders
+from warrener_services.scheduler.state.polling import IDLE_POLL_INTERVAL
 
 _REBALANCE_INTERVAL_S = 1.0
 """How often schedulers that share limits check whether to grow or shrink their allocations."""
@@ -62,7 +63,9 @@ class LimitAllocator:
     async def run(self) -> None:
         """Keep adjusting this scheduler's share of each concurrency limit to its demand, until cancelled."""
         while True:
-            await wait_for_event(self._requested, _REBALANCE_INTERVAL_S)
+            has_peers = bool(self._engine.state.peers.others)
+            timeout_s = _REBALANCE_INTERVAL_S if has_peers else IDLE_POLL_INTERVAL.total_seconds()
+            await wait_for_event(self._requested, timeout_s)
             # Read the state after the wait, because a reload may have added allocations that nothing requested.
             state = self._engine.state
             is_shared = bool(state.peers.others and state.limits.caps)
@@ -74,10 +77,16 @@ class LimitAllocator:
                 self.request_rebalance()
             await asyncio.sleep(_FAST_INTERVAL_S if has_surplus or not is_shared else _REBALANCE_INTERVAL_S)
 
-    async def run_token_refill(self, clock: Clock) -> None:
-        """Draw rate limit tokens for waiting tasks until cancelled."""
+    async def run_token_refill(self, clock: Clock, committed: asyncio.Event) -> None:
+        """Draw rate limit tokens for waiting tasks until cancelled.
+
+        `committed` is set after each tick, and is cleared here.
+        """
         while True:
-            await asyncio.sleep(_FAST_INTERVAL_S if self._engine.state.limits.rates else _REBALANCE_INTERVAL_S)
+            while not self._engine.state.limits.uses_tokens:
+                await committed.wait()
+                committed.clear()
+            await asyncio.sleep(_FAST_INTERVAL_S)
             state, now = self._engine.state, clock.now()
             if state.limits.get_wanted_tokens(now):
                 drawn = await self._store.transact(partial(draw_tokens, limits=state.limits, now=now))

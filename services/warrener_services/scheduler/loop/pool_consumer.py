@@ -25,7 +25,6 @@ from warrener_services.scheduler.loop.worker_requests import WorkerRequestHandle
 
 _PREFETCH = 400
 _REQUEST_PREFETCH = 8
-_REFRESH_INTERVAL_S = 1.0
 _WARNING_INTERVAL_S = 60.0
 _DROP_PAUSE_S = 0.001
 """The pause for each dropped message, which limits the CPU time that a flood of them can take."""
@@ -68,8 +67,11 @@ class PoolConsumer:
         if not self._starting:
             self.has_started.set()
 
-    async def run(self) -> None:
-        """Consume until cancelled, and follow the pools that are added or revoked."""
+    async def run(self, committed: asyncio.Event) -> None:
+        """Consume until cancelled, and follow the pools that are added or revoked.
+
+        `committed` is set after each tick, which may have reloaded the pools, and is cleared here.
+        """
         consumers: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
             try:
@@ -81,7 +83,8 @@ class PoolConsumer:
                     for pool, task in consumers.items():
                         if pool not in active and not task.done():
                             await cancel_and_wait(task)
-                    await asyncio.sleep(_REFRESH_INTERVAL_S)
+                    await committed.wait()
+                    committed.clear()
             finally:
                 # The task group cancels only once, and a call to the broker can lose that cancellation.
                 await cancel_and_wait(*consumers.values())

@@ -77,6 +77,8 @@ SHARE_USAGE_RETENTION = timedelta(days=7)
 RUN_TIME_RETENTION = timedelta(days=180)
 _SAVE_RUN_TIMES_INTERVAL_S = 10.0
 _PURGE_INTERVAL_S = 60.0
+_ONLY_SCHEDULER_RENEWAL_S = 12.0
+"""How often a scheduler without competitors renews its leases, which the gateway reads as a sign of life."""
 _FLUSH_TIMEOUT_S = 3.0
 """How long a rebalance waits for the broker to confirm the remaining outbox messages."""
 
@@ -116,6 +118,7 @@ class SchedulerService:
         self._has_reported_clock = False
         self._rebalancing = asyncio.Event()  # Set when the shards need rebalancing. Replaced in each session.
         self._wakeup = asyncio.Event()
+        self._commit_listeners: list[asyncio.Event] = []  # Set after each tick. Replaced in each session.
         self._retention = RetentionCleaner(store, self._clock, get_retention)
         self._event_processing = EventProcessorLoop(self._engine, store, broker, self._clock, config)
         self._requests = WorkerRequestHandler(broker, self._clock, config, self._on_queue_lost)
@@ -193,6 +196,7 @@ class SchedulerService:
     async def _serve_shards(self, epochs: Mapping[int, int]) -> None:
         """Subscribe to the broker queues, start the background jobs, and run ticks until shards must be rebalanced."""
         wakeup = self._wakeup
+        self._commit_listeners = []
         consumer = f"{self._name}.{new_token(self._config.rng)}"
         control_queue = get_control_queue(consumer, "member", "wake", *(f"wake.{shard}" for shard in sorted(epochs)))
         async with AsyncExitStack() as stack:
@@ -220,17 +224,17 @@ class SchedulerService:
                 self._save_run_times_periodically(),
                 self._retention.run(epochs),
                 self._listen_for_demand(),
-                pools.run(),
+                pools.run(self._listen_for_commits()),
                 planner.run(),
                 allocator.run(),
-                allocator.run_token_refill(self._clock),
+                allocator.run_token_refill(self._clock, self._listen_for_commits()),
                 *(buffer.run() for buffer in buffers),
                 *([self._event_processing.run()] if EVENT_PROCESSOR_SHARD in epochs else ()),
             )
             background = [tasks.create_task(work) for work in coroutines]
             if WORKER_TABLE_SHARD in epochs:
                 writer = WorkerTableWriter(self._engine, self._store, self._clock, epochs[WORKER_TABLE_SHARD])
-                background.append(tasks.create_task(writer.run()))
+                background.append(tasks.create_task(writer.run(self._listen_for_commits())))
             await pools.has_started.wait()
             await self._run_ticks(pools, buffers[1], planner, allocator, wakeup)
             # The leases are still being renewed, so a task that lost its cancellation would block these shards forever.
@@ -269,6 +273,7 @@ class SchedulerService:
                     plan_large_run=planner.request,
                     request_rebalance=allocator.request_rebalance,
                     signal_events=self._event_processing.signal.set,
+                    on_commit=self._on_commit,
                     metrics=self.metrics,
                     export_spans=self._export_spans,
                 )
@@ -313,6 +318,17 @@ class SchedulerService:
                     raise  # End the session, so that other schedulers can take their shards.
                 await backoff.wait()
 
+    def _listen_for_commits(self) -> asyncio.Event:
+        """Return a new event that is set after each tick of the current session."""
+        event = asyncio.Event()
+        self._commit_listeners.append(event)
+        return event
+
+    def _on_commit(self) -> None:
+        self._engine.reconfigure(self._refresh_config(self._config))
+        for event in self._commit_listeners:
+            event.set()
+
     def _on_queue_lost(self, queue: str, before: datetime | None = None) -> None:
         """Record that a broker queue was deleted, or was lost with the broker's data."""
         self._engine.record_lost_queue(queue, before or self._clock.now())
@@ -353,9 +369,10 @@ class SchedulerService:
     # ── Background jobs ──────────────────────────────────────────────────────────────────────────────────────
 
     async def _renew_leases(self, wakeup: asyncio.Event) -> None:
+        self._engine.reconfigure(self._refresh_config(self._config))
+        interval_s = _ONLY_SCHEDULER_RENEWAL_S if self._config.is_only_scheduler else self._leases.renew_interval_s
         while True:
-            self._engine.reconfigure(self._refresh_config(self._config))
-            await asyncio.sleep(self._leases.renew_interval_s)
+            await asyncio.sleep(interval_s)
             if await self._leases.renew() or abs(await self._clock.measure_lag()) >= MAX_CLOCK_SKEW:
                 self._rebalancing.set()
                 wakeup.set()

@@ -46,8 +46,8 @@ _MAX_CONCURRENT_ROUNDS = 2
 _MAX_MESSAGE_TRIES = 3
 _MAX_ROUND_RETRIES = 3
 """How often a whole round is retried when the database rejects its changes."""
-_STALL_AFTER = timedelta(seconds=5)
-"""A longer time between two ticks counts as an outage, such as a frozen database or a host that was asleep."""
+_STALL_AFTER = timedelta(seconds=4)
+"""A tick that is later than this counts as an outage, such as a frozen database or a host that was asleep."""
 _ROUND_TIMEOUT_S = 90.0
 """The maximum duration of a round. It is longer than the database and broker timeouts."""
 
@@ -90,6 +90,7 @@ class TickLoop:
         plan_large_run: Callable[[RunId], object],
         request_rebalance: Callable[[], object],
         signal_events: Callable[[], object],
+        on_commit: Callable[[], object],
         metrics: SchedulerMetrics,
         export_spans: Callable[[TickActivity], None] | None = None,
     ) -> None:
@@ -97,13 +98,15 @@ class TickLoop:
 
         The callbacks connect it to the rest of the service. `load` reloads the scheduler's state, and `plan_large_run`
         queues a run that is too large for one tick. `request_rebalance` requests larger limit allocations, and
-        `signal_events` wakes the event processor. `export_spans` receives the activity of each committed tick.
+        `signal_events` wakes the event processor. `on_commit` is called after each committed tick, and `export_spans`
+        receives its activity.
         """
         self._engine, self._store, self._clock, self._publisher = engine, store, clock, publisher
         self._reports, self._submissions, self._wakeup, self._load = reports, submissions, wakeup, load
         self._plan_large_run = plan_large_run
         self._request_rebalance = request_rebalance
         self._signal_events = signal_events
+        self._on_commit = on_commit
         self._metrics, self._export_spans = metrics, export_spans
         self._last_tick_at = clock.now()
         self._batch_sizer = MessageBatchSizer()
@@ -120,7 +123,7 @@ class TickLoop:
         try:
             while self._in_progress or not stop.is_set():
                 # The wakeup event is also set when a round finishes.
-                timeout_s = _ROUND_TIMEOUT_S if self._in_progress else self._get_time_to_poll_s()
+                timeout_s = _ROUND_TIMEOUT_S if self._in_progress else self._get_time_to_tick_s()
                 await wait_for_event(self._wakeup, timeout_s)
                 self._wakeup.clear()
                 self._check_round_timeout()
@@ -141,9 +144,9 @@ class TickLoop:
             if not current.task.done() and asyncio.get_running_loop().time() - current.started_s > _ROUND_TIMEOUT_S:
                 raise StoreUnavailableError(f"a tick did not finish within {_ROUND_TIMEOUT_S:.0f} s and was abandoned")
 
-    def _get_time_to_poll_s(self) -> float:
-        poll_at = self._engine.state.next_poll_at
-        return 1.0 if poll_at is None else max(0.0, (poll_at - self._clock.now()).total_seconds())
+    def _get_time_to_tick_s(self) -> float:
+        tick_at = self._engine.state.next_tick_at
+        return 1.0 if tick_at is None else max(0.0, (tick_at - self._clock.now()).total_seconds())
 
     async def _start_round(self) -> None:
         """Start a tick if there is work, and return once it has been computed, while its commit may continue."""
@@ -155,7 +158,7 @@ class TickLoop:
         )
         self._batch_sizer.record_batch(submissions, now_s)
         arrived = self._reports.take_batch(self._batch_sizer.get_message_limit(now_s))
-        if not arrived and not submissions and (self._in_progress or self._get_time_to_poll_s() > 0):
+        if not arrived and not submissions and (self._in_progress or self._get_time_to_tick_s() > 0):
             return
         if self._reports or self._submissions:
             self._wakeup.set()
@@ -207,7 +210,8 @@ class TickLoop:
         self, deliveries: Sequence[BrokerDelivery], computed: asyncio.Event | None = None, *, poll: bool = True
     ) -> None:
         sent, now = self._publisher.take_confirmed(), self._clock.now()
-        if now - self._last_tick_at > _STALL_AFTER:  # The workers' heartbeats could not be handled in that time.
+        due_at = max(self._last_tick_at, self._engine.state.next_tick_at or now)
+        if now - due_at > _STALL_AFTER:  # The workers' heartbeats could not be handled in that time.
             self._engine.state.peers.reconnected_at = now
         self._last_tick_at = now
         crash_point("scheduler.before-commit")
@@ -235,8 +239,9 @@ class TickLoop:
             self._plan_large_run(run)
         if effects.needs_rebalance:
             self._request_rebalance()
-        if effects.has_inbox_items:
+        if effects.wakes_event_processor:
             self._signal_events()
+        self._on_commit()
         if effects.activity is not None:
             self._metrics.record_commit(effects.activity, asyncio.get_running_loop().time() - started_s)
             if self._export_spans is not None:

@@ -41,10 +41,12 @@ class WorkerTableWriter:
         self._inherited: dict[WorkerName, InstanceId] | None = None
         """The instance of each worker in the rows that earlier writers have left, once these have been read."""
 
-    async def run(self) -> None:
-        """Write changes until cancelled."""
+    async def run(self, committed: asyncio.Event) -> None:
+        """Write changes until cancelled. `committed` is set after each tick, and is cleared here."""
         while True:
+            await committed.wait()
             await asyncio.sleep(_WRITE_INTERVAL_S)
+            committed.clear()
             await self.write_changes()
 
     async def write_changes(self) -> None:

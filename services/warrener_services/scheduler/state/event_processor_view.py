@@ -20,7 +20,7 @@ _MAX_CIRCUITS = 10_000
 
 @dataclass(slots=True)
 class CircuitAndSubscriptionCache:
-    """The event processor's circuits and subscriptions, which ticks reload once a second.
+    """The event processor's circuits and subscriptions, which ticks reload at most once a second.
 
     `probed` holds each circuit's `next_try_at` at the time of our last probe, and `probe_requested` holds when we last
     requested permission to probe. Each subscription is a tuple of name, project and filter.

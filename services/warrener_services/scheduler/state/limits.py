@@ -321,6 +321,12 @@ class SchedulerLimitShares:
             for name in self.caps.keys() | self.used.keys() | wanted.keys()
         }
 
+    @property
+    def uses_tokens(self) -> bool:
+        """Whether tasks are waiting for a rate limit, or tokens have been drawn that may have to be returned."""
+        demands = list(self.demands.values())  # A tick may be changing them in another thread.
+        return bool(self.tokens) or any(demand.condition[0] == BLOCKED_BY_RATE for demand in demands)
+
     def get_wanted_tokens(self, now: datetime) -> Counter[str]:
         """Return how many tokens to draw for each rate limit. Zero means only to return expired tokens."""
         known = dict(self.tokens)

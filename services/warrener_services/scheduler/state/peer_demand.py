@@ -157,6 +157,16 @@ class PeerSchedulerDemand:
         """Return whether this demand is the same as the last published one."""
         return self._published == task_queues and not self.has_changes
 
+    @property
+    def is_competing(self) -> bool:
+        """Whether other schedulers need this scheduler's demand, which must then be renewed within `DEMAND_TTL`."""
+        return bool(self.others and self._published)
+
+    @property
+    def republish_at(self) -> datetime | None:
+        """When the demand must be published again, even if it is unchanged."""
+        return None if self._published_at is None else self._published_at + REPUBLISH_INTERVAL
+
     def get_time_since_publish(self, now: datetime) -> timedelta:
         return _LONG_AGO if self._published_at is None else now - self._published_at
 

@@ -84,6 +84,8 @@ class SchedulerState:
     """The epoch of each shard that this scheduler leads."""
     next_poll_at: datetime | None = None
     """When to poll the database next."""
+    busy_until: datetime | None = None
+    """Until when the database is polled every second (see `state/polling.py`)."""
 
     # These fields describe the shards, and start empty after a reload.
     attempts: InFlightAttempts = field(default_factory=InFlightAttempts)
@@ -232,6 +234,15 @@ class SchedulerState:
         """Make sure that the database is polled no later than `moment`."""
         if moment is not None and (self.next_poll_at is None or moment < self.next_poll_at):
             self.next_poll_at = moment
+
+    @property
+    def next_tick_at(self) -> datetime | None:
+        """When a tick must run even if no message arrives, either to poll or to publish the demand again."""
+        return min(filter(None, (self.next_poll_at, self.peers.republish_at)), default=None)
+
+    def is_busy(self, now: datetime) -> bool:
+        """Return whether something has changed so recently that the database is still polled every second."""
+        return self.busy_until is not None and now < self.busy_until
 
     def count_ignored(self, reason: str) -> None:
         """Count a message that was ignored, usually because it had no valid token."""

@@ -125,6 +125,8 @@ class Tick:
         """The changes to write to the database. They are complete only in the result of `finalize`."""
         self.should_poll = False
         """Whether this tick polls the database. `SchedulerState.schedule_poll` requests that of a later tick."""
+        self.was_woken = False
+        """Whether another service has announced that it has written to the database."""
         self.activity = TickActivity(now)
         self.outbox = TickOutbox(config, now, state.fleet.get_heartbeat_seq)
         self.tasks = TickTasks(state, tx)
@@ -320,6 +322,11 @@ class Tick:
                 row.in_pilot,
             )
         )
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing suggests that the database has changed, so that the tick need not look for changes."""
+        return not self.should_poll and not self.state.is_busy(self.now)
 
     @property
     def has_changes(self) -> bool:

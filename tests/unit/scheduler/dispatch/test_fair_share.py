@@ -287,7 +287,7 @@ def test_broken_strict_reserve_is_reported_until_restored(schedulers: int) -> No
 
     cluster.run_for(3)
     assert reported() == []
-    cluster.run_for(4)
+    cluster.run_for(11)
     assert reported() == ["job"]
     cluster.run_for(14)
     assert [alert.resolved for alert in cluster.first_scheduler.alerts if alert.kind == AlertKind.RESERVE_BROKEN] == [

@@ -225,12 +225,13 @@ async def test_inherited_allocation_is_rebalanced_without_demand(
 ) -> None:
     monkeypatch.setattr(limit_allocator, "_REBALANCE_INTERVAL_S", 0.01)
     rebalanced = asyncio.Event()
+    harness.engine.state.peers.others = frozenset({"scheduler-b"})
     async with asyncio.TaskGroup() as tasks:
         allocator_task = tasks.create_task(
             limit_allocator.LimitAllocator(harness.engine, harness.store, harness.epochs, rebalanced.set).run()
         )
         await asyncio.sleep(0)  # Start the allocator before the scheduler state is loaded.
-        harness.engine.state.peers.others, harness.engine.state.limits.caps = frozenset({"scheduler-b"}), {"tape": 1}
+        harness.engine.state.limits.caps = {"tape": 1}
         await wait_until(rebalanced.is_set, timeout_s=5)
         allocator_task.cancel()
 

@@ -66,7 +66,7 @@ def test_unmet_requirement_raises_alert_and_matching_worker_gets_task_immediatel
     )
     cluster.add_worker("large", attribute_fields={"memory_mib": 65_536})
     assert cluster.first_scheduler.get_task(run).worker == "large"
-    cluster.run_for(6)
+    cluster.run_for(15)
     assert cluster.first_scheduler.alerts[-1].resolved
 
 

@@ -17,7 +17,7 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener_services.scheduler.handlers.database_polling import POLL_INTERVAL
+from warrener_services.scheduler.state.polling import POLL_INTERVAL
 
 CHAIN = {"a": call(), "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}), "c": call(needs=["b"]), "d": call()}
 

@@ -132,7 +132,7 @@ def send_membership_status(harness: SchedulerHarness, member: str, status: str) 
     )
 
 
-@pytest.mark.parametrize(("reconnects_s", "alerts"), [(20, []), (40, [("job-a", False), ("job-a", True)])])
+@pytest.mark.parametrize(("reconnects_s", "alerts"), [(20, []), (50, [("job-a", False), ("job-a", True)])])
 def test_worker_of_returning_host_gets_time_to_reconnect(
     harness: SchedulerHarness,
     two_workers: tuple[FakeWorker, FakeWorker],

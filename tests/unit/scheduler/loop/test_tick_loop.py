@@ -88,7 +88,7 @@ def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event)
     async def capacity(_until: object) -> None: ...
 
     engine: Any = SimpleNamespace(
-        state=SimpleNamespace(next_poll_at=None), tick=tick, quarantine_failed_row=lambda _: None
+        state=SimpleNamespace(next_tick_at=None), tick=tick, quarantine_failed_row=lambda _: None
     )
     publisher: Any = SimpleNamespace(
         take_confirmed=list, restore_confirmed=lambda _: None, publish=lambda *_: None, wait_for_capacity=capacity
@@ -107,6 +107,7 @@ def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event)
         plan_large_run=lambda _: None,
         request_rebalance=lambda: None,
         signal_events=lambda: None,
+        on_commit=lambda: None,
         metrics=SchedulerMetrics(),
     )
 
