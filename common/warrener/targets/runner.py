@@ -263,7 +263,7 @@ class ResourceUsageMonitor:
             return False
         cpu_s, used_bytes = time.process_time(), self._measure_memory_bytes()
         self._peak_bytes = max(self._peak_bytes, used_bytes)
-        interval_s, is_over_limit = (now - self._started) / 10, False
+        interval_s, is_over_limit = (now - self._started) / 5, False
         if self._max_bytes != float("inf") and not self._groups:
             is_over_limit = used_bytes > self._max_bytes
             interval_s = min(interval_s, MEMORY_CHECK_INTERVAL_S)

@@ -39,7 +39,7 @@ from warrener.scheduling.placement.resources import MIB
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
 from warrener.worker.host.drain_signal import handle_drain_signal
-from warrener.worker.host.load_throttle import LoadThresholds, sample_host
+from warrener.worker.host.load_throttle import LoadThresholds, sample_host_for_process
 from warrener.worker.host.site_inventory import watch_site
 from warrener.worker.host.tag_publisher import GossipTagPublisher
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
@@ -123,7 +123,7 @@ async def run_worker(
         attributes = await asyncio.to_thread(_build_host_attributes, settings, executor.kind, site.root)
         dependencies = WorkerDependencies(
             connection, verifier, clock, rng, attributes=attributes, load=get_host_load,
-            sample_host=sample_host, spool=failover.create_spool(spool_dir) if failover else None,
+            sample_host=sample_host_for_process, spool=failover.create_spool(spool_dir) if failover else None,
             failover=failover, resource_pool=_build_resource_pool(identity, attributes, settings),
         )  # fmt: skip
         config = _build_worker_config(settings, max_slots, is_remote=identity.detached_jobs)

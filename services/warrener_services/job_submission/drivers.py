@@ -46,6 +46,8 @@ from warrener_services.job_submission.logs import JobLogFollower
 IDLE_TIMEOUT_S = 60.0
 MAX_IDLE_PROCESSES = 64
 _LOG_POLL_INTERVAL_S = 0.2
+_MAX_LOG_POLL_INTERVAL_S = 5.0
+"""The polls for the output of a turn slow down to this interval as the turn goes on."""
 _EXIT_TIMEOUT_S = 2.0
 _MAX_MESSAGE_BYTES = 256 * 1024 * 1024
 
@@ -122,8 +124,10 @@ class _Process:
         loop.add_writer(requests, write)
         try:
             events: list[asyncio.Future[Any]] = [answered, self.started.exit]
-            while not (await asyncio.wait(events, timeout=_LOG_POLL_INTERVAL_S, return_when="FIRST_COMPLETED"))[0]:
+            interval_s = _LOG_POLL_INTERVAL_S
+            while not (await asyncio.wait(events, timeout=interval_s, return_when="FIRST_COMPLETED"))[0]:
                 await on_wait()
+                interval_s = min(1.1 * interval_s, _MAX_LOG_POLL_INTERVAL_S)
         finally:
             loop.remove_reader(replies)
             loop.remove_writer(requests)

@@ -76,9 +76,10 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 LOG_POLL_INTERVAL_S = 0.2
 """How often a running job's output is polled for its live log."""
+MAX_LOCAL_POLL_INTERVAL_S = 5.0
 MAX_REMOTE_POLL_INTERVAL_S = 15.0
-"""The polls of a remote job slow down to this interval while it reports neither output nor progress."""
-_REMOTE_POLL_BACKOFF = 1.25
+"""The polls of a job slow down to these intervals while it reports neither output nor progress."""
+_POLL_BACKOFF = 1.25
 FULL_RATE_JOB_COUNT = 66
 """Above this number of running jobs, each one is polled less often, so that the total cost stays constant."""
 MAX_CONCURRENT_STARTS = 1000
@@ -575,6 +576,7 @@ class JobExecutor:
         self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker
     ) -> JobFinished | JobLost:
         ending, interval_s = self._poller.get_exit_future(handle), LOG_POLL_INTERVAL_S
+        max_interval_s = MAX_REMOTE_POLL_INTERVAL_S if self._is_remote else MAX_LOCAL_POLL_INTERVAL_S
         while not ending.done():
             if (status := self._poller.get_status(handle)) is not None:
                 progress.set_status(status)
@@ -590,8 +592,8 @@ class JobExecutor:
             if not ending.done():
                 before = (log_follower.read_bytes, progress.latest_line)
                 await _poll_output(log_follower, progress, lambda: None)
-                if self._is_remote and before == (log_follower.read_bytes, progress.latest_line):
-                    interval_s = min(interval_s * _REMOTE_POLL_BACKOFF, MAX_REMOTE_POLL_INTERVAL_S)
+                if before == (log_follower.read_bytes, progress.latest_line):
+                    interval_s = min(interval_s * _POLL_BACKOFF, max_interval_s)
                 else:
                     interval_s = LOG_POLL_INTERVAL_S
         progress.set_end(ending.result())

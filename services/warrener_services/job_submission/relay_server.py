@@ -19,7 +19,8 @@ from warrener.fs.project_roots import current_project
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 
-_MIN_POLL_INTERVAL_S, _MAX_POLL_INTERVAL_S = 0.02, 0.25
+_MIN_POLL_INTERVAL_S = 0.02
+_MAX_POLL_INTERVAL_S = 1.0
 _PROGRESS_INTERVAL_S = 1.0
 _ABANDONED_AFTER_S = 86_400.0
 

@@ -24,9 +24,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
+from cachetools.func import ttl_cache
 
 MAX_COUNTED_MEMORY_BYTES = 32 * 1024**3
 
+SAMPLE_INTERVAL_S = 1.0
+"""The time between two samples of a host that is close to a threshold."""
 _LOAD_AVERAGE_WINDOW_S = 5.0
 """The time over which the load is averaged."""
 _RESTORE_INTERVAL_S = 5.0
@@ -83,11 +86,18 @@ class LoadThrottle:
         self.load = 0.0
         """The moving average of runnable threads per core, excluding the worker's own tasks."""
         self.withheld = 0
+        self.is_quiet = True
+        """Whether no slot is withheld, and none would be if the latest sample lasted."""
+
+    def can_withhold(self, slots: int) -> bool:
+        """Return whether samples matter at all. They do not if throttling is turned off."""
+        return self.withheld > 0 or slots > self._thresholds().min_slots
 
     def update(self, sample: HostLoadSample, *, slots: int, taken: int, now_s: float) -> int:
         """Add a sample, and return how many slots to keep empty. `taken` is the number of slots in use."""
         own = min(max(taken, 0), sample.cores)
-        self._update_average(max(0.0, sample.runnable - own) / max(1, sample.cores), now_s)
+        load = max(0.0, sample.runnable - own) / max(1, sample.cores)
+        self._update_average(load, now_s)
         target = self._compute_withheld_slots(slots, 1.0, sample.memory_free)
         if target >= self.withheld:
             self.withheld, self._quiet_since_s = target, None
@@ -102,10 +112,13 @@ class LoadThrottle:
             self.withheld = max(target, self.withheld - math.ceil(slots / _RESTORE_STEPS))
             self._quiet_since_s = now_s
         self.withheld = min(self.withheld, max(0, slots - self._thresholds().min_slots))
+        fraction = compute_withheld_fraction(load, sample.memory_free, self._thresholds())
+        self.is_quiet = not self.withheld and not fraction
         return self.withheld
 
     def _update_average(self, load: float, now_s: float) -> None:
         elapsed_s = 0.0 if self._sampled_at_s is None else max(0.0, now_s - self._sampled_at_s)
+        elapsed_s = min(elapsed_s, 2 * SAMPLE_INTERVAL_S)  # One sample after a long pause may be only a spike.
         self._sampled_at_s = now_s
         self.load += (load - self.load) * -math.expm1(-elapsed_s / _LOAD_AVERAGE_WINDOW_S)
 
@@ -130,6 +143,12 @@ def sample_host(proc: Path = Path("/proc"), cgroup_root: Path = _CGROUP_ROOT) ->
     except (OSError, ValueError, IndexError, KeyError):
         return None
     return HostLoadSample(max(0, runnable), os.cpu_count() or 1, memory_free)
+
+
+@ttl_cache(maxsize=1, ttl=SAMPLE_INTERVAL_S / 2)
+def sample_host_for_process() -> HostLoadSample | None:
+    """Return a recent result of `sample_host`, which all the workers in this process share."""
+    return sample_host()
 
 
 def _compute_free_fraction(free_bytes: int, total_bytes: int) -> float:

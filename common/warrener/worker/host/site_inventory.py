@@ -27,7 +27,8 @@ from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.messages.heartbeats import MAX_CACHED_ENTRIES
 from warrener.scheduling.placement.resources import CACHE_KEY_LENGTH, MIB
 
-_SCAN_INTERVAL_S = 5.0
+_SCAN_INTERVAL_S = 10.0
+"""The result is sent with the heartbeats, which are no more frequent on an idle worker."""
 _MAX_SCANNED_ENTRIES = 5_000
 _ENVIRONMENT_BUILD_MS = 30_000
 _TRANSFER_BYTES_PER_MS = 50_000

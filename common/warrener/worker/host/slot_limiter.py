@@ -13,11 +13,13 @@ import structlog
 
 from warrener.core.clock import Clock
 from warrener.messages.dispatches import WorkerSlotLimit
-from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds, LoadThrottle
+from warrener.worker.host.load_throttle import SAMPLE_INTERVAL_S, HostLoadSample, LoadThresholds, LoadThrottle
 from warrener.worker.persistence.spool import WorkerStorage
 from warrener.worker.slots import SlotPool
 
-SAMPLE_INTERVAL_S = 1.0
+_QUIET_SAMPLE_INTERVAL_S = 5.0
+_DISABLED_INTERVAL_S = 10.0
+"""How often a worker without throttling checks whether an administrator has turned it on."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -70,10 +72,13 @@ class SlotLimiter:
             log.warning("cannot save the slot limit", error=str(error))
 
     async def watch(self) -> None:
-        """Sample the host's load periodically, until cancelled."""
+        """Sample the host's load until cancelled, and less often while it is far from every threshold."""
         while self._throttle is not None:
+            if not self._throttle.can_withhold(self._slots.count):
+                await asyncio.sleep(_DISABLED_INTERVAL_S)
+                continue
             self.sample_load()
-            await asyncio.sleep(SAMPLE_INTERVAL_S)
+            await asyncio.sleep(_QUIET_SAMPLE_INTERVAL_S if self._throttle.is_quiet else SAMPLE_INTERVAL_S)
 
     def sample_load(self) -> None:
         """Measure the host's load once, and update the number of slots that are kept empty because of it."""
