@@ -119,7 +119,7 @@ class ServerClaim:
     def is_lost(self, state: Path) -> bool:
         """Return whether the state directory was deleted, moved or replaced."""
         try:
-            return not os.path.samestat((state / SERVER_LOCK).stat(), os.fstat(self.lock_fd))
+            return not os.path.samestat(os.stat(f"{state}/{SERVER_LOCK}"), os.fstat(self.lock_fd))  # noqa: PTH116
         except OSError as error:
             return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ESTALE)
 

@@ -45,6 +45,9 @@ STREAMS = ("stdout", "stderr")
 
 _POLL_S = 1.0
 """The longest time between two updates. New output does not end a long poll, so it is fetched this often."""
+_QUIET_POLL_FRACTION = 0.1
+_MAX_QUIET_POLL_S = 5.0
+"""While a run neither changes nor prints, a long poll lasts for this fraction of that time, up to this limit."""
 _MIN_PAUSE_S, _MAX_PAUSE_S, _PAUSE_PER_TASK_S = 0.2, 1.0, 0.0001
 """The pause after an update grows while a run keeps changing, and with the tasks that the server has to count."""
 _EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
@@ -203,7 +206,7 @@ class RunFollower:
 
         Args:
             client: The client for the runs' server.
-            on_progress: Is called with each update, and about once a second if nothing changes.
+            on_progress: Is called with each update, and every few seconds if nothing changes.
             show_output: Whether the updates include what the tasks print.
             check_server: Is called before each update and each retry. It returns a description of a known problem
                 of the server, or an empty string.
@@ -235,15 +238,23 @@ class RunFollower:
         """
         output, waits = _OutputReader(self.client, output_since), _WaitExplainer(self.client)
         etag, pause_s, polled_s = "", _MIN_PAUSE_S, time.monotonic()
+        changed_s = polled_s
 
         def poll() -> RunDetailView:
-            detail = self.client.get_status(run, wait_s=_POLL_S if etag else 0, etag=etag, max_tasks=MAX_FOLLOWED_TASKS)
+            nonlocal changed_s
+            quiet_s = time.monotonic() - changed_s
+            wait_s = min(max(_POLL_S, _QUIET_POLL_FRACTION * quiet_s), _MAX_QUIET_POLL_S) if etag else 0
+            detail = self.client.get_status(run, wait_s=wait_s, etag=etag, max_tasks=MAX_FOLLOWED_TASKS)
+            if detail.etag != etag:
+                changed_s = time.monotonic()
             problem = self._check_server()
             if self._is_observed:
                 if self._show_output:
                     output.read(detail)
                 waits.update(detail, time.monotonic())
                 lines, notices = output.take()
+                if lines:
+                    changed_s = time.monotonic()
                 self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem, waits.stuck))
             return detail
 

@@ -12,6 +12,7 @@ import os
 import signal
 import socket
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -42,7 +43,10 @@ if TYPE_CHECKING:
     from warrener_services.cli.launch.command_envs import CommandEnvStore
     from warrener_services.cli.launch.target_workers import TargetWorkers
 
-_POLL_S = 0.5
+_IDLE_POLL_S = 0.5
+"""A command on another host can ask an idle server to exit only by writing to a file."""
+_BUSY_POLL_S = 30.0
+"""How often a server checks whether its detached runs have finished, in addition to when a run changes."""
 _LOCK_POLL_S = 0.25
 """A server must notice that its state directory was replaced before a new server has started there."""
 _ENV_POLLS, _ENV_POLL_S = 250, 0.02
@@ -129,18 +133,20 @@ class ControlServer:
 
         The connections stay open afterwards, so that the clients can wait for the process to exit.
         """
-        loop, touched_s, self._is_serving = asyncio.get_running_loop(), time.monotonic(), True
+        loop = asyncio.get_running_loop()
+        self._is_serving = True
         loop.add_reader(self._claim.listener.fileno(), self._accept)
+        has_stopped = threading.Event()
+        # Waking a thread costs a fifth of waking the event loop.
+        threading.Thread(target=self._watch_lock, args=(has_stopped,), name="lock watcher", daemon=True).start()
         try:
             while True:
-                await asyncio.sleep(_LOCK_POLL_S)
-                self._exit_if_lost()
-                if time.monotonic() > touched_s + TOUCH_INTERVAL_S:
-                    touched_s = time.monotonic()
-                    with suppress(OSError):
-                        await asyncio.to_thread(os.utime, self._claim.lock_fd)
-                    self._is_outdated = not self.has_scheduler and list_installation_times() != self._installation
+                await asyncio.sleep(TOUCH_INTERVAL_S)
+                with suppress(OSError):
+                    await asyncio.to_thread(os.utime, self._claim.lock_fd)
+                self._is_outdated = not self.has_scheduler and list_installation_times() != self._installation
         finally:
+            has_stopped.set()
             self._is_stopping = True
             for action in self._actions:
                 action.set()
@@ -161,7 +167,7 @@ class ControlServer:
             is_expired = time.monotonic() >= self._last_used_s + idle_timeout_s
             if not self._clients and (is_expired or self._claim.is_wanted_elsewhere(self._state)):
                 break
-            await self._reply_and_wait(greeting)
+            await self._reply_and_wait(greeting, _IDLE_POLL_S)
         if "detached" in self._stop_requests.values():
             for client in self._clients.keys() - self._stop_requests.keys():
                 client.send(down=True)
@@ -186,8 +192,12 @@ class ControlServer:
                     break
             for action in self._actions:
                 action.set()
-            await self._reply_and_wait(greeting)
+            await self._reply_and_wait(greeting, _BUSY_POLL_S)
         self._detached_runs, self._waits_for_all_runs = set(), False
+
+    def notify_run_change(self) -> None:
+        """Make `wait_until_done` check whether the runs that need the scheduler have finished."""
+        self._changed.set()
 
     def stop(self) -> None:
         """Make the next `wait_for_work` return 0."""
@@ -204,7 +214,7 @@ class ControlServer:
             self._read(client)
         self._changed.clear()
 
-    async def _reply_and_wait(self, greeting: Mapping[str, Any]) -> None:
+    async def _reply_and_wait(self, greeting: Mapping[str, Any], timeout_s: float) -> None:
         for client in self._waiting:
             client.send(**greeting, notice=self.notice)
             self.notice = ""
@@ -213,7 +223,12 @@ class ControlServer:
         for client in self._leaving:
             client.socket.close()
         self._waiting, self._stop_requests, self._leaving = [], {}, []
-        await wait_for_event(self._changed, _POLL_S)
+        await wait_for_event(self._changed, timeout_s)
+
+    def _watch_lock(self, has_stopped: threading.Event) -> None:
+        while not has_stopped.is_set():
+            self._exit_if_lost()
+            time.sleep(_LOCK_POLL_S)  # This is cheaper than waiting for the event.
 
     def _exit_if_lost(self) -> None:
         """Exit at once if the state directory is gone. A clean shutdown would recreate it, or damage its successor."""

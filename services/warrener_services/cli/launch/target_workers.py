@@ -57,7 +57,9 @@ log = structlog.get_logger(__name__)
 
 _BUILD_SLOTS = 2
 """How many environments are built at once. A login node is shared with other users."""
-_POLL_S, _QUEUE_POLL_S = 0.5, 2.0
+_QUEUE_POLL_S = 15.0
+"""How often the runs and ready queues are examined, in addition to the calls of `notify_change`."""
+_FILE_REQUEST_POLL_S = 0.5
 _MAX_EXAMINED_TASKS = 100
 _SLURM = "slurm"
 _RESTART_DELAY_S = 60.0
@@ -136,6 +138,11 @@ class TargetWorkers:
         self._unregistered: dict[str, Mapping[str, Any]] = {}
         """The settings of the targets that dry runs have asked for."""
         self._changed, self._lock = asyncio.Event(), asyncio.Lock()
+        self._has_new_idle_target = asyncio.Event()
+
+    def notify_change(self) -> None:
+        """Check whether more workers are needed, because a run has changed or a task queue has new tasks."""
+        self._changed.set()
 
     def list_starting(self) -> set[str]:
         """Return the targets whose workers start on demand, or have just started and may not have reported yet."""
@@ -258,6 +265,7 @@ class TargetWorkers:
             await self._start_needed_workers()
         finally:
             self._running, self._wanted = {}, set()
+            self._has_new_idle_target.set()
 
     async def _start_needed_workers(self) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -270,7 +278,7 @@ class TargetWorkers:
                     for name in idle & self._wanted:
                         target = self._running[name] = _RunningTarget()
                         target.task = tasks.create_task(self._supervise(name, target), name=f"target {name}")
-                await wait_for_event(self._changed, _POLL_S if idle else _QUEUE_POLL_S)
+                await wait_for_event(self._changed, _QUEUE_POLL_S)
                 with suppress(StoreUnavailableError):
                     for name, rows in (await self._store.read(self._find_unserved_calls)).items():
                         await self._serve_calls(name, rows)
@@ -320,13 +328,15 @@ class TargetWorkers:
         site, servers = SiteLayout(self._settings.site, self._settings.site_dir), dict[str, asyncio.Task[None]]()
         async with asyncio.TaskGroup() as tasks:
             while True:
+                self._has_new_idle_target.clear()
                 for name in [name for name, task in servers.items() if task.done() or name in self._running]:
                     servers.pop(name).cancel()
-                for names in await asyncio.to_thread(_list_requested_targets, site) if self.names else ():
+                has_idle_targets = bool(self.names - self._running.keys())
+                for names in await asyncio.to_thread(_list_requested_targets, site) if has_idle_targets else ():
                     known = [name for name in names if name in self.names]
                     if known and {*servers, *self._running}.isdisjoint(known):
                         servers[known[0]] = tasks.create_task(self._serve_files_of(known[0]))
-                await asyncio.sleep(_POLL_S)
+                await wait_for_event(self._has_new_idle_target, _FILE_REQUEST_POLL_S if has_idle_targets else None)
 
     async def _serve_files_of(self, name: str) -> None:
         from warrener.files.run_files import SiteFiles
@@ -399,6 +409,7 @@ class TargetWorkers:
         with open_directory(self._directory) as directory_fd:
             write_atomically(directory_fd, f"{name}.json", json.dumps(values, indent=2).encode(), sync=True)
         self.names.add(name)
+        self._has_new_idle_target.set()
 
 
 def _list_requested_targets(site: SiteLayout) -> list[list[str]]:

@@ -23,7 +23,9 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from warrener.broker.base import BrokerDelivery
 from warrener.broker.factory import open_broker
+from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.client import state_directory as states
 from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
@@ -46,11 +48,14 @@ from warrener.db.store import open_store
 from warrener.fs.safe_io import close_on_fork
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.embedded import apply_target_flags, resolve_target_settings
+from warrener.messages.control import SchedulerDemand
+from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.gc_tuning import end_service_imports, pause_collection
 from warrener.runtime.health import OFF
+from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.ui_address import find_ui_url
@@ -122,7 +127,10 @@ _JOB_VARIABLES = (
 )
 """The variables that mark a CI job or a batch job, which should leave no process behind."""
 _ALERTS_DELAY_S, _MAX_UNPROCESSED_ALERTS = 5.0, 100
-_LATEST_LINK_POLL_S = 1.0
+_RUN_CHANGE_PAUSE_S = 0.25
+"""Changes to runs that follow each other more closely are handled together."""
+_STOPPING_JOBS_POLL_S = 0.5
+_MAX_RUN_EVENTS = 10_000
 _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
 _LINK_TIMEOUT_S = 5.0
@@ -416,7 +424,7 @@ class _OnDemandServices:
         # The workers stop first, so that the scheduler receives their last reports.
         async with _ServiceGroup() as services, _ServiceGroup() as workers:
             services.start(self._run_gossip())
-            services.start(self._watch_latest_link())
+            services.start(self._follow_runs())
             # The first reports of the workers need the queues that the scheduler declares.
             await services.start(modules["scheduler"].run(settings)).wait()
             options = {} if self._is_up else _EMBEDDED_OPTIONS
@@ -434,8 +442,7 @@ class _OnDemandServices:
             if self._is_up:
                 services.start(_print_banner_when_ready(settings, self._apps, self._plugin_workers, self.is_ready))
             try:
-                is_busy = partial(_is_busy, self._store, self.targets)
-                await control.wait_until_done(is_busy, self._build_greeting(local.slots))
+                await control.wait_until_done(self._is_busy, self._build_greeting(local.slots))
             finally:
                 # Otherwise, a service has failed and its error is printed instead.
                 if self._is_up and not any(task.done() for task in running):
@@ -447,11 +454,36 @@ class _OnDemandServices:
                 settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT + _NOTIFICATION_TIMEOUT, "server"
             )
 
-    async def _watch_latest_link(self) -> None:
-        try:
-            while True:
-                await asyncio.sleep(_LATEST_LINK_POLL_S)
+    async def _is_busy(self, references: Collection[str] | None) -> bool:
+        """Return whether some runs are unfinished, or were cancelled before their targets could be told."""
+        if await _has_unfinished(self._store, references):
+            return True
+        is_stopping_jobs = await self.targets.is_stopping_jobs()
+        if is_stopping_jobs:  # No run changes when that has been done.
+            asyncio.get_running_loop().call_later(_STOPPING_JOBS_POLL_S, self._control.notify_run_change)
+        return is_stopping_jobs
+
+    async def _follow_runs(self) -> None:
+        """Wake the parts of the server that depend on the state of runs whenever that changes, until cancelled."""
+        known_queues: set[str] = set()
+
+        async def handle(deliveries: Sequence[BrokerDelivery]) -> None:
+            nonlocal known_queues
+            if any(delivery.kind == StateChangeEventBatch.KIND for delivery in deliveries):
+                self._control.notify_run_change()
+                self.targets.notify_change()
                 await self._check_latest_link()
+                await asyncio.sleep(_RUN_CHANGE_PAUSE_S)
+            demands = [delivery for delivery in deliveries if delivery.kind == SchedulerDemand.KIND]
+            for demand in decode_deliveries(demands, SchedulerDemand):
+                if demand.task_queues.keys() - known_queues:
+                    self.targets.notify_change()
+                known_queues = set(demand.task_queues)
+
+        queues = [get_event_queue("server", "runs"), get_control_queue("server", "demand")]
+        try:
+            async with open_broker(BROKER, name="server") as broker:
+                await consume_forever(broker, queues, handle, rng=secrets.SystemRandom(), prefetch=_MAX_RUN_EVENTS)
         finally:
             await self._check_latest_link()
 
@@ -561,11 +593,6 @@ async def _run_plugin_worker(settings: Settings, worker: _PluginWorker) -> None:
     from warrener.worker.startup import run_worker
 
     await run_worker(settings, None, worker.executor, apps=(worker.app,))
-
-
-async def _is_busy(store: Store, targets: TargetWorkers, references: Collection[str] | None) -> bool:
-    """Return whether some runs are unfinished, or were cancelled before their targets could be told."""
-    return await _has_unfinished(store, references) or await targets.is_stopping_jobs()
 
 
 async def _has_unfinished(store: Store, references: Collection[str] | None) -> bool:
