@@ -37,7 +37,7 @@ _COPY_CHUNK_BYTES = 1 << 20
 
 
 class ArchiveWriter:
-    """Writes and expires one scheduler's files in an archive directory."""
+    """Writes one scheduler's files in an archive directory, and expires the files of all schedulers."""
 
     def __init__(self, directory: Path, writer: str) -> None:
         self._directory, self._writer = directory, writer
@@ -62,7 +62,9 @@ class ArchiveWriter:
             next(path for path in self._iter_paths(day) if self._try_append(path, member))
 
     def delete_expired(self, now: datetime, retention: timedelta) -> list[Path]:
-        """Delete this writer's files that have not been modified for longer than `retention`, and return their paths.
+        """Delete the files that have not been modified for longer than `retention`, and return their paths.
+
+        This includes the files of other writers, because a scheduler gets a new name with each new container.
 
         A file is named after the day on which its runs finished, but a run can be added much later. The file is then
         kept for the full retention period from that time.
@@ -71,20 +73,16 @@ class ArchiveWriter:
             OSError: If a file cannot be deleted.
         """
         day = (now - retention).date().isoformat()
-        old = [
-            path
-            for path in self._directory.glob(f"*.{self._writer}*{_SUFFIX}")
-            if _parse_file_name(path)[:2] < (day, "")
-        ]
-        own = [path for path in sorted(old) if _parse_file_name(path)[1] == self._writer]
-        expired = [
-            path
-            for path in own
-            if get_filesystem_time_s(self._directory) - path.stat().st_mtime > retention.total_seconds()
-        ]
-        for path in expired:
-            path.unlink()
-        return expired
+        old = [path for path in self._directory.glob(f"*{_SUFFIX}") if _parse_file_name(path)[0] < day]
+        return [path for path in sorted(old) if self._delete_if_unmodified(path, retention)]
+
+    def _delete_if_unmodified(self, path: Path, retention: timedelta) -> bool:
+        # Another scheduler may be deleting the file too, or appending to it.
+        with suppress(FileNotFoundError), path.open("r+b", buffering=0) as file, _lock_exclusively(file):
+            if get_filesystem_time_s(self._directory) - path.stat().st_mtime > retention.total_seconds():
+                path.unlink()
+                return True
+        return False
 
     def _iter_paths(self, day: str) -> Iterator[Path]:
         """Yield the path of the day's latest file, followed by the paths for new files."""
@@ -94,10 +92,11 @@ class ArchiveWriter:
             yield self._directory / f"{day}.{self._writer}{f'.{number}' if number > 1 else ''}{_SUFFIX}"
 
     def _try_append(self, path: Path, member: bytes) -> bool:
-        """Append a gzip member to an archive file and return `True`, unless the file is full or its end is damaged."""
+        """Append a gzip member to an archive file and return `True`, unless the file is full, damaged or deleted."""
         with path.open("ab", buffering=0) as file, _lock_exclusively(file):
             size = file.seek(0, os.SEEK_END)
-            if size >= _MAX_FILE_BYTES or not self._is_intact(path, size):
+            has_expired = os.fstat(file.fileno()).st_nlink == 0
+            if has_expired or size >= _MAX_FILE_BYTES or not self._is_intact(path, size):
                 return False
             try:
                 _write_all(file, member)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import gzip
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -59,14 +60,14 @@ def test_writer_starts_new_file_at_size_limit(tmp_path: Path, monkeypatch: pytes
     assert sorted(found["n"] for found in read_archive(tmp_path)) == list(range(12))
 
 
-def test_expired_files_are_deleted_by_date(tmp_path: Path) -> None:
+def test_expired_files_of_all_writers_are_deleted_by_date(tmp_path: Path) -> None:
     for writer in ("one", "one-more"):
         ArchiveWriter(tmp_path, writer).append([row(n=day, at=NOON + timedelta(days=day)) for day in range(3)])
     for path in files(tmp_path):
         os.utime(tmp_path / path, (NOON.timestamp(), NOON.timestamp()))
     gone = ArchiveWriter(tmp_path, "one").delete_expired(NOON + timedelta(days=2, hours=3), timedelta(days=1))
-    assert [path.name for path in gone] == ["2026-03-01.one.jsonl.gz"]
-    assert len(files(tmp_path)) == 5
+    assert [path.name for path in gone] == ["2026-03-01.one-more.jsonl.gz", "2026-03-01.one.jsonl.gz"]
+    assert len(files(tmp_path)) == 4
 
 
 @pytest.mark.parametrize("ahead", [timedelta(0), timedelta(days=30)], ids=["same clock", "the disk's is behind"])
@@ -76,6 +77,23 @@ def test_recently_written_file_is_kept_even_if_its_date_is_old(tmp_path: Path, a
     archive.append([row(at=NOON - timedelta(days=400))])
     assert archive.delete_expired(datetime.now(UTC) + ahead, timedelta(days=7)) == []
     assert len(files(tmp_path)) == 1
+
+
+def test_rows_are_kept_if_their_file_expires_while_the_writer_waits_for_its_lock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive = ArchiveWriter(tmp_path, "one")
+    archive.append([row(n=0)])
+    os.utime(tmp_path / "2026-03-01.one.jsonl.gz", (NOON.timestamp(), NOON.timestamp()))
+
+    def lock_after_expiry(file: int, operation: int) -> None:
+        monkeypatch.undo()
+        ArchiveWriter(tmp_path, "two").delete_expired(NOON + timedelta(days=3), timedelta(days=1))
+        fcntl.flock(file, operation)
+
+    monkeypatch.setattr(fcntl, "flock", lock_after_expiry)
+    archive.append([row(n=1)])
+    assert [found["n"] for found in read_archive(tmp_path)] == [1]
 
 
 def test_concurrent_writers_with_same_name_do_not_corrupt_file(tmp_path: Path) -> None:
