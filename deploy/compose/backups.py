@@ -3,10 +3,10 @@
 
     backups.py daily           Makes a backup whenever the newest one is a day old.
     backups.py now             Makes a backup.
-    backups.py restore NAME    Restores a backup. It must start as root, who owns new volumes and the secrets.
+    backups.py restore NAME    Restores a backup. It must start as root, who owns the secrets.
 
-In addition to the contents of every backup, the directory `stack` has the generated secrets, the installation file,
-and a tar file for each volume with stored files or archived runs.
+Like every backup, it has the database and the archived runs. In addition, the directory `stack` has the generated
+secrets, the installation file, and a tar file with the stored files of the site.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ from warrener.db.backup import require_store_unused
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
 
-_BACKUPS, _VOLUMES, _SECRETS = Path("/backups"), Path("/volumes"), Path("/run/secrets")
+_BACKUPS = Path("/backups")
+_SITE = Path("/site")
+_SECRETS = Path("/run/secrets")
 _HEALTHY = Path("/tmp/healthy")  # noqa: S108 - the container's own file system
 _NAME_FORMAT = "%Y-%m-%dT%H%M%SZ"
 _USER_ID = 10001
@@ -61,14 +63,13 @@ def _copy_stack_files(options: BackupsDefinition, server_dir: Path) -> list[str]
     (target := server_dir.with_name("stack")).mkdir()
     for path in (_SECRETS / "originals.json", _SECRETS / "installation.yaml"):
         shutil.copyfile(path, target / path.name)
-    names = ["archive", "site-id", "owners", *["store"] * options.stored_files]
-    for volume in _VOLUMES.iterdir():
-        done = subprocess.run(
-            ["tar", "-cf", target / f"{volume.name}.tar", "--format=posix", "--exclude=store/*/incoming", "-T-"],
-            input="\n".join(name for name in names if (volume / name).exists()), cwd=volume, text=True, check=False,
-        )  # fmt: skip
-        if done.returncode not in (0, 1):  # With 1, a file has changed or was deleted.
-            raise InvalidRequestError(f"the volume {volume.name} cannot be backed up; see the message of tar above")
+    names = ["site-id", "owners", *["store"] * options.stored_files]
+    done = subprocess.run(
+        ["tar", "-cf", target / "site.tar", "--format=posix", "--exclude=store/*/incoming", "-T-"],
+        input="\n".join(name for name in names if (_SITE / name).exists()), cwd=_SITE, text=True, check=False,
+    )  # fmt: skip
+    if done.returncode not in (0, 1):  # With 1, a file has changed or was deleted.
+        raise InvalidRequestError("the volume site cannot be backed up; see the message of tar above")
     return ["the volume data", *["the volume site"] * (not options.stored_files)]
 
 
@@ -92,15 +93,15 @@ def _restore(name: str) -> None:
         raise InvalidRequestError(f"name the backup to restore; there are: {', '.join(_list_backups()) or 'none'}")
     backup, settings = verify_backup(_BACKUPS / name), Settings.read()
     asyncio.run(require_store_unused(settings.store_url))
-    for volume in _VOLUMES.iterdir():
-        os.chown(volume, _USER_ID, _USER_ID)
-        with (source / f"{volume.name}.tar").open("rb") as file:  # Jobs can write to the site, so root must not.
-            command = ["sh", "-c", "chmod 700 . && tar -xp"]
-            subprocess.run(command, stdin=file, cwd=volume, user=_USER_ID, group=_USER_ID, extra_groups=[], check=True)
+    with (source / "site.tar").open("rb") as file:  # Jobs can write to the site, so root must not.
+        command = ["tar", "-xp"]
+        subprocess.run(command, stdin=file, cwd=_SITE, user=_USER_ID, group=_USER_ID, extra_groups=[], check=True)
     with open_directory(Path("/secrets/init")) as directory_fd:
         for key, text in json.loads((source / "originals.json").read_text()).items():
             write_atomically(directory_fd, key, text.encode())
     asyncio.run(restore_backup(settings, backup))
+    for path in settings.archive_dir.iterdir():
+        os.chown(path, _USER_ID, _USER_ID, follow_symlinks=False)
     print(f"Restored the backup {name}. All API tokens of users are revoked. Next, run: docker compose up")
 
 

@@ -49,7 +49,7 @@ _UNSUPPORTED = {
     ("server", "backups", "directory"): "the stack cannot mount this directory; set STACK_BACKUPS in .env instead",
 }
 FILES_BY_VOLUME = {
-    "broker": ("rabbitmq.conf", "broker-definitions.json", "broker-admin"),
+    "broker": ("rabbitmq.conf", "broker-definitions.json", "login"),
     "database": ("database-password",),
     "mail": ("mail.pem",),
     "scheduler": (_CONFIG, "broker-scheduler", "store", "submit.key", "claims.key", "dispatch.key", "dispatch.pub"),
@@ -73,6 +73,7 @@ BROKER_CONF = """\
 load_definitions = /run/secrets/broker-definitions.json
 disk_free_limit.absolute = 1GB
 vm_memory_high_watermark.absolute = 600MB
+log.console.level = warning
 """
 """The RabbitMQ configuration.
 
@@ -156,7 +157,7 @@ def _parse_installation(text: str, default_url: str) -> tuple[ServerDefinition, 
 
 
 def _make_broker_files(originals: Path) -> dict[str, str]:
-    """Return RabbitMQ's configuration and the URL of each of its users, by file name."""
+    """Return RabbitMQ's configuration, the URL of each user, and the login for its management page, by file name."""
     users = generate_broker_users()
     users["orchestrator"] = BrokerUser("orchestrator", "", _ORCHESTRATOR_PERMISSIONS)
     users["admin"] = BrokerUser("admin", "", BrokerPermissions(".*", ".*", ".*"))
@@ -164,7 +165,11 @@ def _make_broker_files(originals: Path) -> dict[str, str]:
     definitions = build_installation_definitions("warrener", list(users.values()))
     definitions["users"][-1]["tags"] = ["administrator"]  # For the management interface.
     urls = {f"broker-{key}": f"amqp://{user.name}:{user.password}@broker:5672/warrener" for key, user in users.items()}
-    return urls | {"rabbitmq.conf": BROKER_CONF, "broker-definitions.json": json.dumps(definitions, indent=2)}
+    return urls | {
+        "rabbitmq.conf": BROKER_CONF,
+        "broker-definitions.json": json.dumps(definitions, indent=2),
+        "login": f"Username: {users['admin'].name}\nPassword: {users['admin'].password}",
+    }
 
 
 def _read_or_create(path: Path, generate: Callable[[], str] = secrets.token_hex) -> str:

@@ -2,7 +2,7 @@
 # An internal network cannot publish ports, so the database also joins the `services` network.
 services:
   broker:
-    ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
+    ports: ["127.0.0.1:5672:5672"]
   database:
     networks: [storage, services]
     ports: ["127.0.0.1:5432:5432"]

@@ -27,6 +27,7 @@ def main() -> int:
 
 def _test(options: argparse.Namespace) -> int:
     os.environ.setdefault("STACK_PORT", "0")  # Any free port.
+    os.environ.setdefault("STACK_BROKER_PORT", "0")
     engine = DockerCompose.detect()
     runs = options.runs or (40 if options.short else 500)
     plan = ComposePlan(

@@ -42,7 +42,7 @@ class ComposePlan:
 def run_campaign(engine: DockerCompose, plan: ComposePlan, history: HistoryLog) -> CampaignReport:
     """Test a stack that is up and healthy, and restore all of its containers afterwards."""
     trials, containers = TrialRecorder(history=history), engine.list_containers()
-    (dead_letters,) = _query_database(engine, _DEAD_LETTER_COUNT)
+    (dead_letters,) = query_database(engine, _DEAD_LETTER_COUNT)
     history_path = f"/site/history-{SystemRandom().randrange(10**9)}"
     _remove(engine, _client_name(engine))
     client = subprocess.Popen(
@@ -60,7 +60,7 @@ def run_campaign(engine: DockerCompose, plan: ComposePlan, history: HistoryLog) 
     engine.wait_until_healthy(_HEALTH_TIMEOUT_S)
     if client.returncode:
         trials.record_violation(f"the client's own check failed (exit code {client.returncode}); see its output above")
-    if _query_database(engine, _DEAD_LETTER_COUNT) != [dead_letters]:
+    if query_database(engine, _DEAD_LETTER_COUNT) != [dead_letters]:
         trials.record_violation("messages were dead-lettered")
     collect_history(engine, history_path, history)
     return check_history(history.path)
@@ -68,11 +68,11 @@ def run_campaign(engine: DockerCompose, plan: ComposePlan, history: HistoryLog) 
 
 def collect_history(engine: DockerCompose, history_path: str, history: HistoryLog) -> None:
     """Add to `history` the entries that the client and the jobs wrote on the site, and their runs in the database."""
-    worker = engine.list_containers()["job-submission-1"].id
+    worker = next(found.id for found in engine.list_containers().values() if found.service == "job-submission")
     with history.path.open("a") as file:
         file.write(engine.docker("exec", worker, "cat", history_path))
     runs = {line["run"] for line in read_entries(history.path) if line["what"] == "accepted"}
-    for row in _query_database(engine, build_stored_runs_query(f"r.id = ANY('{{{','.join(sorted(runs))}}}')")):
+    for row in query_database(engine, build_stored_runs_query(f"r.id = ANY('{{{','.join(sorted(runs))}}}')")):
         history.append("stored", **json.loads(row))
     history.append("ended")
 
@@ -119,24 +119,25 @@ def _inject_faults(
     engine: DockerCompose, plan: ComposePlan, client: subprocess.Popen[bytes], trials: TrialRecorder
 ) -> None:
     """Inject one fault after another until the client exits."""
-    services = [name for name in engine.list_services() if name not in ("backup", "cli", "mail")]
-    for fault in islice(generate_faults(services, Random(plan.seed), short=plan.short), plan.max_faults):
+    containers = engine.list_containers().values()
+    names = [container.name for container in containers if container.service not in ("backup", "cli", "mail")]
+    for fault in islice(generate_faults(names, Random(plan.seed), short=plan.short), plan.max_faults):
         with suppress(subprocess.TimeoutExpired):
             client.wait(timeout=fault.after_s)
         if client.poll() is not None:
             return
-        number = trials.begin_trial(fault.kind, fault.service, for_s=round(fault.for_s, 1))
+        number = trials.begin_trial(fault.kind, fault.container, for_s=round(fault.for_s, 1))
         print(f"  {number:3}  {fault}", file=sys.stderr)
         inject_fault(engine, fault)
-        trials.end_trial(fault.kind, fault.service, number)
+        trials.end_trial(fault.kind, fault.container, number)
 
 
-def _query_database(engine: DockerCompose, sql: str) -> Sequence[str]:
+def query_database(engine: DockerCompose, sql: str) -> Sequence[str]:
     """Run a query with psql inside the database container, and return the rows."""
     command = ("psql", "-qAtX", "-U", "warrener", "-d", "warrener", "-c", sql)
 
     def run_query() -> list[str]:
-        return engine.docker("exec", engine.list_containers()["database"].id, *command).splitlines()
+        return engine.docker("exec", engine.list_containers()["database-1"].id, *command).splitlines()
 
     found: list[str] = wait_until_sync(run_query, lambda _: True, ignore=StackError, timeout_s=_QUERY_TIMEOUT_S)
     return found

@@ -24,11 +24,13 @@ class Container:
     """A container of the stack.
 
     Attributes:
+        name: Its service and its number, such as `job-submission-2`.
         health: The status of its health check, or an empty string if it has none.
         networks: The networks that it is connected to, each with its aliases on that network.
     """
 
     id: str
+    name: str
     service: str
     state: str
     health: str
@@ -91,7 +93,7 @@ class DockerCompose:
         return done.stdout
 
     def list_containers(self) -> dict[str, Container]:
-        """Return the stack's containers by service, excluding `init` and one-off containers."""
+        """Return the stack's containers by name, excluding `init` and one-off containers."""
         label = f"label=com.docker.compose.project={self.project}"
         ids = self.docker("ps", "-aq", "--filter", label).split()
         if not ids:
@@ -101,7 +103,7 @@ class DockerCompose:
             for inspection in json.loads(self.docker("inspect", *ids))
             if not _is_one_off(inspection)
         ]
-        return {container.service: container for container in found if container.service != "init"}
+        return {container.name: container for container in found if container.service != "init"}
 
     def list_services(self) -> list[str]:
         """Return the names of the stack's long-running services."""
@@ -113,7 +115,7 @@ class DockerCompose:
         return [name for name in done.stdout.split() if name != "init"]
 
     def wait_until_healthy(self, within_s: float) -> None:
-        """Wait until every service has a healthy container. On timeout, raise `StackError` with the unhealthy ones."""
+        """Wait until every service is running and healthy. On timeout, raise `StackError` with the unhealthy ones."""
         services, deadline_s = set(self.list_services()), time.monotonic() + within_s
         while unhealthy := self._list_unhealthy(services):
             if time.monotonic() > deadline_s:
@@ -125,12 +127,12 @@ class DockerCompose:
             time.sleep(1.0)
 
     def _list_unhealthy(self, services: set[str]) -> list[str]:
-        containers = self.list_containers()
-        missing = [f"{name} (no container)" for name in services - containers.keys()]
+        containers = self.list_containers().values()
+        missing = [f"{name} (no container)" for name in services - {container.service for container in containers}]
         return missing + [
-            f"{name} ({container.health or container.state})"
-            for name, container in containers.items()
-            if name in services and not container.is_healthy
+            f"{container.service} ({container.health or container.state})"
+            for container in containers
+            if container.service in services and not container.is_healthy
         ]
 
 
@@ -144,9 +146,12 @@ def _try_run(command: Sequence[str]) -> str | None:
 
 def _parse_container(inspection: dict[str, Any]) -> Container:
     state = inspection["State"]
+    labels = inspection["Config"]["Labels"]
+    service = labels["com.docker.compose.service"]
     return Container(
         id=inspection["Id"],
-        service=inspection["Config"]["Labels"]["com.docker.compose.service"],
+        name=f"{service}-{labels['com.docker.compose.container-number']}",
+        service=service,
         state=state["Status"],
         health=state.get("Health", {}).get("Status", ""),
         networks={

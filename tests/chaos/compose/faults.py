@@ -27,33 +27,33 @@ class FaultKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault of one service, which starts after `after_s` and lasts for `for_s`."""
+    """One fault of one container, which starts after `after_s` and lasts for `for_s`."""
 
     kind: FaultKind
-    service: str
+    container: str
     after_s: float
     for_s: float
 
     def __str__(self) -> str:
-        return f"{self.kind} {self.service} for {self.for_s:.1f} s"
+        return f"{self.kind} {self.container} for {self.for_s:.1f} s"
 
 
-def generate_faults(services: Sequence[str], rng: Random, *, short: bool) -> Iterator[Fault]:
-    """Yield faults forever. Every kind is applied to every service before any combination is repeated."""
-    pairs = [(kind, service) for service in sorted(services) for kind in FaultKind]
+def generate_faults(containers: Sequence[str], rng: Random, *, short: bool) -> Iterator[Fault]:
+    """Yield faults forever. Every kind is applied to every container before any combination is repeated."""
+    pairs = [(kind, name) for name in sorted(containers) for kind in FaultKind]
     while True:
         rng.shuffle(pairs)
-        for kind, service in pairs:
+        for kind, name in pairs:
             is_long = not short and rng.random() < _LONG_SHARE
             max_s = _SHORT_S / 2 if short else _SHORT_S
-            yield Fault(kind, service, rng.uniform(0.5, 2.0), _LONG_S if is_long else rng.uniform(1.0, max_s))
+            yield Fault(kind, name, rng.uniform(0.5, 2.0), _LONG_S if is_long else rng.uniform(1.0, max_s))
 
 
 def inject_fault(engine: DockerCompose, fault: Fault) -> None:
-    """Inject a fault, wait for its duration, and undo it. Raise `StackError` if the service is not running."""
-    container = engine.list_containers().get(fault.service)
+    """Inject a fault, wait for its duration, and undo it. Raise `StackError` if the container is not running."""
+    container = engine.list_containers().get(fault.container)
     if container is None or container.state != "running":
-        raise StackError(f"{fault.service} is not running: {container.state if container else 'no container'}")
+        raise StackError(f"{fault.container} is not running: {container.state if container else 'no container'}")
     _begin(engine, fault.kind, container)
     try:
         time.sleep(fault.for_s)
@@ -68,7 +68,7 @@ def undo_all(engine: DockerCompose, before: Mapping[str, Container]) -> None:
             engine.docker("unpause", container.id)
         elif container.state != "running":
             engine.docker("start", container.id)
-        _connect(engine, before[container.service], extra=container.networks)
+        _connect(engine, before[container.name], extra=container.networks)
 
 
 def _begin(engine: DockerCompose, kind: FaultKind, container: Container) -> None:

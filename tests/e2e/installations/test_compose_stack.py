@@ -1,4 +1,4 @@
-"""The Docker Compose stack starts unattended, and loses no run while its containers are killed or disconnected.
+"""The Docker Compose stack starts unattended, and loses no run while it is scaled or its containers fail.
 
 The test is skipped if no Docker engine is available or the images are missing.
 """
@@ -13,12 +13,14 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import SystemRandom
 
 import httpx
 import pytest
 
+from tests.chaos.compose.campaign import query_database
 from tests.chaos.compose.docker import DockerCompose, StackError
 from tests.support.metrics import Scrape
 from tests.support.sampling import SEED
@@ -39,6 +41,7 @@ def stack(monkeypatch: pytest.MonkeyPatch, docker_host: str | None) -> Iterator[
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         monkeypatch.setenv("STACK_PORT", str(probe.getsockname()[1]))
+    monkeypatch.setenv("STACK_BROKER_PORT", "0")  # Any free port.
     monkeypatch.setenv("STACK_LOAD_THROTTLE", "false")  # Ignore other load on this machine.
     for name in [name for name in os.environ if name.startswith("WARRENER_")]:
         monkeypatch.delenv(name)
@@ -110,7 +113,7 @@ print(json.dumps([opener.open(f"http://{address}:9464/metrics", timeout=30).read
 
 def _scrape_services(stack: DockerCompose) -> list[Scrape]:
     """Find and scrape the services from inside their network, as deploy/monitoring/prometheus.yml does."""
-    output = stack.docker("exec", stack.list_containers()["mail"].id, "python", "-c", _SCRAPE_SCRIPT)
+    output = stack.docker("exec", stack.list_containers()["mail-1"].id, "python", "-c", _SCRAPE_SCRIPT)
     return [Scrape(text) for text in json.loads(output)]
 
 
@@ -139,6 +142,11 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
         browser.post("/login", json={"code": code}).raise_for_status()
         assert "<title>" in browser.get("/runs").raise_for_status().text
 
+    management = compose("port broker 15672").strip()
+    username, password = (line.split()[1] for line in compose("exec -T broker cat /run/secrets/login").splitlines())
+    response = httpx.get(f"http://{management}/api/whoami", auth=(username, password), trust_env=False, timeout=60)
+    assert response.json()["tags"] == ["administrator"]
+
     # The schedulers may still be dividing the shards.
     scrapes = wait_until_sync(lambda: _scrape_services(stack), _has_one_leader_for_each_shard, timeout_s=60)
     services = [name for scrape in scrapes for name in scrape.list_values("warrener_build_info", "service")]
@@ -150,8 +158,41 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
 
     for name, container in stack.list_containers().items():
         user = stack.docker("exec", container.id, "id", "-u").strip()
-        if name not in ("broker", "database"):
+        if container.service not in ("broker", "database"):
             assert user == "10001", name
+
+
+def _count_job_workers(stack: DockerCompose) -> int:
+    """Return how many job workers have started a task."""
+    (count,) = query_database(stack, "SELECT count(DISTINCT worker) FROM tasks WHERE worker LIKE 'job-%'")
+    return int(count)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_scaling_neither_loses_nor_duplicates_runs_and_raises_no_alert(stack: DockerCompose) -> None:
+    def compose(arguments: str) -> str:
+        return _run(*stack.build_command(*arguments.split()))
+
+    def scale_up_and_down() -> None:
+        wait_until_sync(lambda: _count_job_workers(stack) == 2, timeout_s=240)
+        compose("scale job-submission=5")
+        wait_until_sync(lambda: _count_job_workers(stack) == 5, timeout_s=240)
+        compose("scale job-submission=1")
+
+    compose("up --wait")
+    with ThreadPoolExecutor() as threads:
+        scaling = threads.submit(scale_up_and_down)
+        while not scaling.done():  # The load lasts as long as the scaling, however slow this machine is.
+            summary = json.loads(
+                compose("run --rm -T orchestrator --runs 100 --fail 0 --slow 0.5 --slow-s 5 --timeout 400")
+            )
+            assert summary.items() >= {"accepted": 100, "succeeded": 100, "lost": 0, "duplicated": 0}.items()
+        scaling.result()
+
+    assert [name for name in stack.list_containers() if name.startswith("job-")] == ["job-submission-1"]
+    assert compose("exec -T cli warrener admin alerts list") == "No matching alerts.\n"
+    assert "Subject:" not in compose("logs mail")
 
 
 _INSTALLATION = """
@@ -177,7 +218,8 @@ def test_backup_restores_the_stack_into_empty_volumes(
             compose("exec -T cli sh -ec", f"{script}; cat results/a.txt"),
             compose("exec -T cli warrener admin users list --json"),
             compose("exec -T cli sha256sum /run/secrets/token"),
-            compose("exec -T scheduler-1 sha256sum /run/secrets/dispatch.key /run/secrets/broker-scheduler"),
+            compose("exec -T scheduler sha256sum /run/secrets/dispatch.key /run/secrets/broker-scheduler"),
+            compose("exec -T scheduler sh -c", "stat -c %U archive/* && cat archive/*"),
         ]
 
     (backups := tmp_path / "backups").mkdir()
@@ -187,6 +229,7 @@ def test_backup_restores_the_stack_into_empty_volumes(
     monkeypatch.setenv("STACK_INSTALLATION", str(tmp_path / "installation.yaml"))
     compose("up --wait")
     assert "bob" in compose("exec -T cli warrener admin projects members lab")
+    compose("exec -T scheduler sh -c", "echo rows > archive/2026-03-01.one.jsonl.gz")
     (daily,), before = backups.glob("2*"), describe()
     name = compose("exec -T backup backups.py now").split()[-1]
     assert not daily.exists()

@@ -27,7 +27,10 @@ class FakeDockerCompose:
         self._server, self._database = server, database
 
     def list_containers(self) -> dict[str, Container]:
-        return {name: Container(name, name, "running", "", {}) for name in ("job-submission-1", "database")}
+        return {
+            f"{name}-1": Container(name, f"{name}-1", name, "running", "", {})
+            for name in ("job-submission", "database")
+        }
 
     def docker(self, _exec: str, container: str, *command: str) -> str:
         if container == "database":

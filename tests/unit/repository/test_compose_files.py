@@ -17,18 +17,37 @@ import yaml
 
 from deploy.compose.init_secrets import FILES_BY_VOLUME, write_secrets
 from tests.chaos.compose.faults import Fault, FaultKind, generate_faults
+from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidWorkflowError
 from warrener_services.cli.settings_reference import ALL_SETTINGS
 
 ROOT = Path(__file__).parents[3]
-COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
-SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
+TEXTS = [
+    (ROOT / path).read_text() for path in ("docker-compose.yml", "deploy/compose/tools.yml", "deploy/compose/base.yml")
+]
+COMPOSE, TOOLS, BASE = map(yaml.safe_load, TEXTS)
+
+
+def _merge(base: Any, own: Any) -> Any:
+    """Apply a service's own fields to those that it extends, as Compose does."""
+    if not (isinstance(base, dict) and isinstance(own, dict)):
+        return own
+    merged = base | {key: _merge(base.get(key), value) for key, value in own.items()}
+    if "volumes" in base:
+        merged["volumes"] = base["volumes"] + own.get("volumes", [])
+    return merged
+
+
+SERVICES: dict[str, dict[str, Any]] = {
+    name: _merge(BASE["services"][service["extends"]["service"]], service)
+    for name, service in (COMPOSE["services"] | TOOLS["services"]).items()
+}
 LONG_RUNNING_SERVICES = {
     name: service for name, service in SERVICES.items() if name not in ("init", "orchestrator", "restore")
 }
 DOCKERFILE = (ROOT / "services/Dockerfile").read_text()
 EXAMPLE = re.sub(r"(?m)^#(?! \w)", "", (ROOT / "deploy/compose/installation.yaml").read_text())
-WORKERS = [name for name in SERVICES if name.startswith(("env-setup", "data-staging", "job-submission"))]
+WORKERS = ["env-setup", "data-staging", "job-submission"]
 
 
 def _list_secrets(service: str) -> set[str]:
@@ -45,11 +64,28 @@ def _read_secrets(root: Path) -> dict[str, str]:
     }
 
 
-def test_stack_has_every_service_and_two_of_each_scheduler_and_worker() -> None:
-    served = [service["command"][1] for service in SERVICES.values() if service.get("command", [""])[0] == "serve"]
-    assert sorted(served) == sorted(
-        ["scheduler", "env_setup", "data_staging", "job_submission"] * 2 + ["gateway", "gossip"]
-    )
+def test_each_warrener_service_is_one_compose_service_with_replicas() -> None:
+    served = [
+        (service["command"][1], service.get("deploy", {}).get("replicas", 1))
+        for service in SERVICES.values()
+        if service.get("command", [""])[0] == "serve"
+    ]
+    assert served == [
+        ("scheduler", 2), ("gateway", 1), ("gossip", 1), ("env_setup", 2), ("data_staging", 2), ("job_submission", 2),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize("name", ["scheduler", *WORKERS])
+def test_replicas_share_neither_name_nor_state_directory(name: str) -> None:
+    service = SERVICES[name]
+    assert not {"hostname", "container_name"} & service.keys()
+    assert not {"WARRENER_WORKER", "WARRENER_HOST"} & service["environment"].keys()
+    assert "/var/lib/warrener" in service["volumes"]
+
+
+@pytest.mark.parametrize("name", WORKERS)
+def test_docker_waits_longer_than_a_worker_drains(name: str) -> None:
+    assert parse_duration(SERVICES[name]["stop_grace_period"]) > ALL_SETTINGS.model_fields["stop_timeout"].default
 
 
 @pytest.mark.parametrize("name", LONG_RUNNING_SERVICES)
@@ -61,7 +97,6 @@ def test_every_service_has_health_check_limits_and_restart_policy(name: str) -> 
     assert service["cap_drop"] == ["ALL"]
     assert service["security_opt"] == ["no-new-privileges:true"]
     assert service["logging"]["options"].keys() == {"max-size", "max-file"}
-    assert service["hostname"] == name
     if service["image"].startswith("warrener"):
         assert service["read_only"] is True
 
@@ -80,17 +115,19 @@ def test_every_warrener_variable_is_known_setting() -> None:
 
 
 def test_compose_file_contains_no_secrets() -> None:
-    text = (ROOT / "docker-compose.yml").read_text()
-    assert not re.search(r"://[^/\s]*:[^/\s]*@", text)
+    assert not re.search(r"://[^/\s]*:[^/\s]*@", "".join(TEXTS))
     for service in SERVICES.values():
         for name, value in service.get("environment", {}).items():
             if re.search(r"PASS|TOKEN|KEY|BROKER|STORE", name):
                 assert value.startswith(("/run/secrets", "${")), name
 
 
-def test_only_gateway_port_is_published_and_only_on_loopback() -> None:
+def test_only_web_pages_are_published_and_only_on_loopback() -> None:
     published = {name: service["ports"] for name, service in SERVICES.items() if "ports" in service}
-    assert published == {"gateway": ["127.0.0.1:${STACK_PORT:-8080}:8080"]}
+    assert published == {
+        "gateway": ["127.0.0.1:${STACK_PORT:-8080}:8080"],
+        "broker": ["127.0.0.1:${STACK_BROKER_PORT:-15672}:15672"],
+    }
     more = yaml.safe_load((ROOT / "deploy/compose/ports.yml").read_text())["services"]
     assert all(port.startswith("127.0.0.1:") for service in more.values() for port in service["ports"])
 
@@ -115,11 +152,6 @@ def test_scrape_configuration_finds_every_warrener_service() -> None:
             assert service["environment"]["WARRENER_HEALTH"] == f"http://0.0.0.0:{discovery['port']}", name
         else:
             assert found_on == [], name
-
-
-def test_workers_have_distinct_names() -> None:
-    names = [SERVICES[name]["environment"]["WARRENER_WORKER"] for name in WORKERS]
-    assert len(set(names)) == len(WORKERS)
 
 
 def test_dockerfile_is_pinned_and_does_not_need_buildkit() -> None:
@@ -149,16 +181,20 @@ def test_stack_needs_neither_generated_files_nor_tests() -> None:
         re.sub(r"\$\{\w+:-(.*)\}", r"\1", volume).partition(":")[0]
         for service in SERVICES.values()
         for volume in service["volumes"]
+        if ":" in volume
     }
-    assert sources - COMPOSE["volumes"].keys() == {"./examples", "./deploy/compose/installation.yaml"}
-    assert not {"secrets", "configs"} & COMPOSE.keys()
+    assert sources - (COMPOSE["volumes"] | TOOLS["volumes"]).keys() == {
+        "./examples",
+        "./deploy/compose/installation.yaml",
+    }
+    assert not {"secrets", "configs"} & (COMPOSE | TOOLS).keys()
     assert "!tests" not in (ROOT / ".dockerignore").read_text()
     programs = [*ROOT.glob("deploy/compose/*.py"), *ROOT.glob("scripts/orchestrator/**/*.py")]
     assert [path for path in programs if re.search(r"(from|import) (tests|benchmarks)\b", path.read_text())] == []
 
 
 def test_example_settings_are_those_that_the_stack_reads() -> None:
-    used = re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text())
+    used = re.findall(r"\$\{(?!COMPOSE_)(\w+)", "".join(TEXTS))
     assert set(re.findall(r"#(\w+)=", (ROOT / ".env.example").read_text())) == set(used)
 
 
@@ -203,7 +239,9 @@ def test_faults_are_reproducible_and_cover_each_kind_and_service() -> None:
         return list(islice(generate_faults(["a", "b", "c"], Random(seed), short=False), 9))
 
     assert first(1) == first(1) != first(2)
-    assert {(fault.kind, fault.service) for fault in first(1)} == {(kind, name) for kind in FaultKind for name in "abc"}
+    assert {(fault.kind, fault.container) for fault in first(1)} == {
+        (kind, name) for kind in FaultKind for name in "abc"
+    }
 
 
 @pytest.mark.parametrize(
@@ -216,8 +254,8 @@ def test_faults_are_reproducible_and_cover_each_kind_and_service() -> None:
 )
 def test_installation_file_becomes_the_services_settings(tmp_path: Path, text: str, expected: dict[str, str]) -> None:
     write_secrets(tmp_path, {"STACK_PORT": "81"}, text)
-    for name in ("scheduler-1", "gateway", "gossip"):
-        config = tomllib.loads((tmp_path / name.removesuffix("-1") / "warrener/warrener.toml").read_text())
+    for name in ("scheduler", "gateway", "gossip"):
+        config = tomllib.loads((tmp_path / name / "warrener/warrener.toml").read_text())
         assert config["profiles"][SERVICES[name]["environment"]["WARRENER_PROFILE"]].items() >= expected.items()
 
 
