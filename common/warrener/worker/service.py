@@ -39,9 +39,10 @@ from warrener.worker.slots import SlotPool
 
 _RECEIPT_TIMEOUT_S = 1.0
 _FINAL_REPORT_TIMEOUT_S = 3.0
+_LAST_HEARTBEAT_TIMEOUT_S = 1.0
 _SCHEDULER_WAIT_S = 10.0
 
-SHUTDOWN_RESERVE_S = STOP_ATTEMPTS_TIMEOUT_S + _RECEIPT_TIMEOUT_S + _FINAL_REPORT_TIMEOUT_S
+SHUTDOWN_RESERVE_S = STOP_ATTEMPTS_TIMEOUT_S + _FINAL_REPORT_TIMEOUT_S + _LAST_HEARTBEAT_TIMEOUT_S
 """The longest that a shutdown takes after the grace period, to stop the remaining attempts and to send the reports."""
 
 log = structlog.get_logger("warrener.worker")
@@ -241,9 +242,8 @@ class WorkerService:
         try:
             await self._consumer.stop()
             await self._attempts.close(self._config.grace_s, keep_jobs=self._config.keep_jobs)
-            if not self._config.keep_jobs:
-                await self._wait_for_receipts()
             await self._send_final_reports()
+            await self._send_last_heartbeat()
         finally:
             await self._instance.cancel_tasks(tasks)
             await self._consumer.close()
@@ -258,14 +258,26 @@ class WorkerService:
     async def _send_final_reports(self) -> None:
         try:
             async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
+                if not self._config.keep_jobs:
+                    await self._wait_for_receipts()
                 await self._attempts.direct_reports.drain()
                 await self._spooled_reports.drain()
                 await self._log_sender.flush()  # The logs of jobs that keep running without this worker.
-                self.heartbeats.state = "leaving"
-                await self._history.mark_graceful_exit()
-                await self.heartbeats.send_heartbeat()
         except TimeoutError:
             log.warning("timed out sending final reports, spooled reports will be sent at the next start")
+
+    async def _send_last_heartbeat(self) -> None:
+        """Tell the schedulers that this worker is leaving, which they would otherwise report as lost.
+
+        The heartbeat does not wait for the disk, which may be busy removing the files of the last attempts.
+        """
+        self.heartbeats.state = "leaving"
+        try:
+            async with asyncio.timeout(_LAST_HEARTBEAT_TIMEOUT_S), asyncio.TaskGroup() as group:
+                group.create_task(self._history.mark_graceful_exit())
+                group.create_task(self.heartbeats.send_heartbeat())
+        except TimeoutError:
+            log.warning("timed out announcing the shutdown")
 
     async def _handle_delivery(self, delivery: BrokerDelivery) -> None:
         if delivery.kind.partition("/")[0] != SchedulerReplyToWorker.KIND.partition("/")[0]:

@@ -21,7 +21,7 @@ from tests.support.worker_harness import (
     start_fake_scheduler,
     virtual_time,
 )
-from warrener.core.ids import InstanceId
+from warrener.core.ids import AttemptRef, InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.heartbeats import Heartbeat
@@ -140,6 +140,21 @@ async def test_stopping_worker_finishes_what_fits_into_grace_period_and_hands_ba
     last = await _get_last_heartbeat(scheduler)
     assert list(last.attempts) == []
     assert [ended.instance_id for ended in last.ended_instances] == [last.instance_id]
+
+
+@pytest.mark.parametrize("cleanup_s", [1.0, 60.0])
+@virtual_time
+async def test_stopping_worker_says_that_it_leaves_however_long_its_cleanup_takes(cleanup_s: float) -> None:
+    class SlowCleanupExecutor(ScriptedExecutor):
+        async def clean_up(self, _ref: AttemptRef) -> None:
+            await asyncio.sleep(cleanup_s)
+
+    scheduler = await start_fake_scheduler()
+    async with WorkerHarness(scheduler, SlowCleanupExecutor(), SITE):
+        await dispatch_and_grant(scheduler)
+        await scheduler.send_receipts(await scheduler.next_report())
+    last = await _get_last_heartbeat(scheduler)
+    assert [(ended.instance_id, ended.graceful) for ended in last.ended_instances] == [(last.instance_id, True)]
 
 
 @virtual_time
