@@ -314,9 +314,9 @@ async def test_source_that_changes_during_its_download_is_fetched_again(
 @pytest.mark.slow
 @pytest.mark.parametrize("server", [NGINX, SFTP], indirect=True)
 async def test_file_that_is_rewritten_within_the_same_second_is_not_mixed(
-    task: Task, server: Server, tmp_path: Path, file_server: StaticNginxServer
+    task: Task, server: Server, tmp_path: Path
 ) -> None:
-    file = tmp_path / "remote/big" if server.url.startswith("sftp:") else file_server.root / "big"
+    file = (server.process.root if isinstance(server.process, StaticNginxServer) else tmp_path / "remote") / "big"
     server.put("big", DATA)
     task.items = [{"from": f"{server.url}/big", "to": "big"}]
     async with task.transfers.get_for_url(server.url).open(f"{server.url}/big"):
